@@ -27,10 +27,8 @@ from collections.abc import Callable, Iterator
 from statistics import median
 from typing import Any
 
-from attrs import evolve
-
 from quorum import Sessions
-from quorum.config import Config
+from quorum.config import Config, tuned
 from quorum.core.effects import Apply, Persist, Role, Send, Snapshot
 from quorum.core.events import Applied, Compacted, Event, Persisted, Proposed, Received, Recovered
 from quorum.core.messages import Entries, Members, NodeId, SnapshotMark
@@ -51,7 +49,7 @@ ON = Config(lease_drift=0.1, forward=True, snapshot_entries=10_000, tail_entries
 
 NEVER_MET = 1 << 60
 
-OFF = evolve(
+OFF = tuned(
     ON,
     pre_vote=False,
     check_quorum=False,

@@ -36,10 +36,10 @@ from quorum import (
     QuorumError,
     Server,
     StateMachine,
-    Storage,
     TcpLinks,
     open_server,
 )
+from quorum.storage import Storage
 
 MEBIBYTE = 1 << 20
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from quorum import Config, NotLeader, core
 from quorum.net import wire
+from quorum.pending import Pending
 
 if TYPE_CHECKING:
     from outcome import Maybe
@@ -33,7 +34,7 @@ class Server:
         recovered = core.Recovered(mark=mark, server_id=f"disk-of-{name}")
         self.name, self.cluster = name, cluster
         self.raft = core.Raft(name, recovered, Config(), now=cluster.now, random=Random(name))
-        self.pending = core.Pending(Config(), lambda: cluster.now)
+        self.pending = Pending(Config(), lambda: cluster.now)
         self.inbox: list[core.Event] = []
         self.total = 0
 

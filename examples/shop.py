@@ -1,6 +1,6 @@
 """A FastAPI service on a replicated SQLite database. See docs/guides/web.md.
 
-python -m quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
+quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
 SHOP_SERVERS=127.0.0.1:7000 uvicorn shop:app --workers 2
 """
 

@@ -13,6 +13,7 @@ import pytest
 import quorum
 import rumor
 from quorum import core as raft
+from quorum.pending import Pending
 from rumor import core as gossip
 from rumor import wire
 
@@ -37,7 +38,7 @@ def commands(first, *terms):
 
 def admitted():
     """Return a `Pending` with one command at index 5 in term 1, and the list for its outcome."""
-    pending = raft.Pending(quorum.Config(), lambda: 0.0)
+    pending = Pending(quorum.Config(), lambda: 0.0)
     outcomes = []
     pending.propose(b"x").then(outcomes.append)
     (event,) = pending.gather()
@@ -53,7 +54,9 @@ def test_the_examples_and_all_names_of_the_cores_work_without_trio(example):
     program = f"""
 import runpy, sys
 sys.modules["trio"] = None
+from quorum.codec import *
 from quorum.core import *
+from quorum.pending import *
 from quorum.net.wire import *
 from rumor.core import *
 from rumor.wire import *

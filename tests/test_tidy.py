@@ -113,7 +113,9 @@ def impurities(path: Path) -> Iterator[str]:
 
 def test_cores_and_simulators_are_deterministic():
     """They use no clock, no global randomness and no iteration over sets."""
-    paths = [path for path in SOURCES if {"core", "simulation"} & set(path.relative_to(ROOT).parts)]
+    pure = {"core", "pending", "simulation"}
+    paths = [path for path in SOURCES if pure & set(path.relative_to(ROOT).parts)]
+    paths.append(ROOT / "src" / "quorum" / "codec.py")
 
     assert [] == [impurity for path in paths for impurity in impurities(path)]
 
@@ -137,12 +139,12 @@ def test_each_file_of_a_core_has_its_test_file(package):
         "messages",
         "events",
         "effects",
-        "values",
         "statistics",
     }  # covered by the rules that use them
-    for path in (ROOT / "src" / package / "core").glob("*.py"):
+    for path in (ROOT / "src" / package / "core").rglob("*.py"):
         if path.stem not in exempt:
-            assert (ROOT / "tests" / package / "core" / f"test_{path.stem}.py").exists(), path.name
+            folder = ROOT / "tests" / path.parent.relative_to(ROOT / "src")
+            assert (folder / f"test_{path.stem}.py").exists(), path.name
 
 
 def test_each_package_tells_type_checkers_that_it_is_typed():

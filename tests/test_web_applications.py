@@ -1,4 +1,4 @@
-"""Web servers with several workers, on servers of `python -m quorum serve`: real processes."""
+"""Web servers with several workers, on servers of `quorum serve`: real processes."""
 
 import os
 import re

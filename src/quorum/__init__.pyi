@@ -3,19 +3,10 @@
 __all__: list[str]  # noqa: PYI035 - all names below
 
 from quorum.config import Config as Config
-from quorum.core.effects import Announce as Announce
 from quorum.core.effects import Role as Role
 from quorum.core.messages import Entries as Entries
-from quorum.core.messages import Entry as Entry
-from quorum.core.messages import Index as Index
-from quorum.core.messages import Kind as Kind
 from quorum.core.messages import Members as Members
-from quorum.core.messages import NodeId as NodeId
-from quorum.core.messages import SnapshotMark as SnapshotMark
-from quorum.core.messages import Term as Term
-from quorum.core.raft import Raft as Raft
 from quorum.core.raft import Statistics as Statistics
-from quorum.core.state import Difference as Difference
 from quorum.errors import AlreadyFounded as AlreadyFounded
 from quorum.errors import AppliedWithoutResult as AppliedWithoutResult
 from quorum.errors import ChangeRefused as ChangeRefused
@@ -51,9 +42,6 @@ from quorum.machine.state_machine import OnDisk as OnDisk
 from quorum.machine.state_machine import SnapshotData as SnapshotData
 from quorum.machine.state_machine import StateMachine as StateMachine
 from quorum.machine.state_machine import WithoutResult as WithoutResult
-from quorum.net.link import FindsCluster as FindsCluster
-from quorum.net.link import Link as Link
-from quorum.net.link import Receiver as Receiver
 from quorum.net.memory import MemoryNetwork as MemoryNetwork
 from quorum.net.tcp import TcpLinks as TcpLinks
 from quorum.net.tls import Tls as Tls
@@ -65,9 +53,6 @@ from quorum.objects.custom_types import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated
-from quorum.storage import IncomingSnapshot as IncomingSnapshot
-from quorum.storage import Storage as Storage
-from quorum.storage import StoredSnapshot as StoredSnapshot
 from quorum.storage.journal_storage import JournalStorage as JournalStorage
 from quorum.storage.memory_storage import MemoryStorage as MemoryStorage
 from quorum.trio.remote.client import Client as Client

@@ -21,27 +21,22 @@ length before anything is allocated, so memory stays within a small multiple of 
 from __future__ import annotations
 
 import struct
-import sys
 from io import BytesIO
 from itertools import chain, groupby, repeat
 
-from quorum.core.messages import Entries, Kind, Members, SnapshotMark
-from quorum.core.payloads import PackedPayloads
+from quorum.core.messages import (
+    ENTRIES_MAX,
+    MEMBERS_BYTES_MAX,
+    Entries,
+    Kind,
+    Members,
+    SnapshotMark,
+)
+
+__all__ = ["pack", "pack_mark", "unpack", "unpack_mark"]
 
 COMMANDS_MAX = 1 << 16
 """Commands in one `Forward`, and so in one call of `propose_many`."""
-
-ENTRIES_MAX = 1 << 20
-"""The limit on entries in one run. It is far above any `Config.entries_max`."""
-
-PACKED_ENTRIES_MIN = 16
-"""Runs with at least this many entries keep their payloads packed when they are loaded."""
-
-MEMBERS_BYTES_MAX = 1 << 16
-"""The size limit of a configuration, enough for hundreds of servers with their addresses."""
-
-VERSION_MAX = (1 << 32) - 1
-"""The highest version of a machine."""
 
 _HEADER = struct.Struct("<QIII")
 _MARK = struct.Struct("<QQQQI")
@@ -65,10 +60,7 @@ def pack(entries: Entries) -> bytes:
 
 
 def unpack(data: bytes | memoryview) -> Entries:
-    """Decode the output of `pack`; raise ValueError for any other input.
-
-    Given a view, the payloads of a long run are not copied until they are used.
-    """
+    """Decode the output of `pack`; raise ValueError for any other input."""
     size = len(data)
     if size < _HEADER.size:
         raise ValueError(f"a packed run has a header of {_HEADER.size} bytes, got {size}")
@@ -106,9 +98,6 @@ def _unpack_columns(
     lengths = struct.unpack_from(f"<{count}I", data, lengths_at)
     if payloads_at + sum(lengths) != size:
         raise ValueError("the lengths of a run's payloads do not add up to its bytes")
-    if count >= PACKED_ENTRIES_MIN and isinstance(data, memoryview):
-        compact = data[lengths_at:payloads_at].cast("I") if sys.byteorder == "little" else lengths
-        return Entries(first, terms, stamps, kinds, PackedPayloads(data[payloads_at:], compact))
     source = BytesIO(data)
     source.seek(payloads_at)
     payloads = tuple(map(source.read, lengths))
@@ -184,11 +173,3 @@ def _expand(data: bytes | memoryview, offset: int, runs: int, count: int) -> tup
     if runs == 1:
         return (flat[0],) * count
     return tuple(chain.from_iterable(map(repeat, flat[::2], lengths)))
-
-
-def read_version(payload: bytes) -> int:
-    """Parse the payload of a `Kind.VERSION` entry; raise ValueError if it is invalid."""
-    version = int(payload) if payload.isdigit() and len(payload) <= 10 else 0
-    if not 1 <= version <= VERSION_MAX or payload != b"%d" % version:
-        raise ValueError(f"{payload[:20]!r} is not the version of a machine")
-    return version

@@ -3,10 +3,60 @@
 from __future__ import annotations
 
 from math import inf
+from typing import Any
 
-from attrs import evolve, fields, frozen
+from attrs import evolve, field, fields, fields_dict, frozen
 
 from quorum.errors import ConfigError
+
+
+@frozen(kw_only=True)
+class Tuning:
+    """Switches and limits that only tests and simulators vary. They are not public.
+
+    Args:
+        pre_vote: ask the other servers before an election (thesis, 9.6), so that a server that was
+            cut off does not disturb the leader when it returns.
+        check_quorum: a leader that hears from no majority for an election timeout steps down, and
+            servers that hear a leader ignore candidates. Together with `pre_vote` this keeps a
+            partly connected cluster available.
+        stamp_interval: time without an entry after which the leader appends an empty one. If all
+            servers restart, cluster time loses at most this much of an idle period. None: never,
+            but `open_replica` uses 5 s if a command takes a `Moment`.
+        thrifty_after: after so many rounds, each within `commit_delay` of the one before, the
+            leader sends rounds only to a majority. The other followers receive a batch after at
+            most four times `commit_delay`. This saves messages and syncs; `commit_delay=0` disables
+            it.
+        entries_max: entries in one AppendEntries message.
+        message_bytes_max: payload bytes in one AppendEntries message. A larger entry is sent alone.
+        inflight_max: AppendEntries messages without a reply that a leader sends to one follower.
+        inflight_bytes_max: payload bytes without a reply that a leader sends to one follower. One
+            message is always allowed.
+        uncommitted_bytes_max: payload bytes in the leader's log that no majority has stored. Above
+            it, commands raise `Overloaded`, so that memory stays bounded without followers.
+        pending_max: commands and reads that wait for a result at one server. Above it, further ones
+            raise `Overloaded`.
+        pending_bytes_max: bytes of the commands at one server that the leader has not accepted or
+            refused yet. Above it, further ones raise `Overloaded`.
+
+    """
+
+    pre_vote: bool = True
+    check_quorum: bool = True
+    stamp_interval: float | None = None
+    thrifty_after: int = 64
+    entries_max: int = 1024
+    message_bytes_max: int = 1 << 20
+    inflight_max: int = 16
+    inflight_bytes_max: int = 16 << 20
+    uncommitted_bytes_max: int = 64 << 20
+    pending_max: int = 65536
+    pending_bytes_max: int = 128 << 20
+
+    def __attrs_post_init__(self) -> None:
+        _check_types_and_counts(self)
+        if self.stamp_interval is not None and self.stamp_interval <= 0:
+            raise ConfigError(f"stamp_interval is {self.stamp_interval} s, must be above 0")
 
 
 @frozen(kw_only=True)
@@ -23,52 +73,29 @@ class Config:
         election_timeout: least time without a leader before a follower starts an election. Each
             time it waits this long plus a random part of the same length (paper, 5.2). The value
             must be well above a round trip plus a disk write.
-        pre_vote: ask the other servers before an election (thesis, 9.6), so that a server that was
-            cut off does not disturb the leader when it returns. Disable it only to study Raft.
-        check_quorum: a leader that hears from no majority for an election timeout steps down, and
-            servers that hear a leader ignore candidates. Together with `pre_vote` this keeps a
-            partly connected cluster available. Disable it only to study Raft.
         priority: above 0, at most 1. A server with priority 0.5 waits twice as long before an
             election, so that others are preferred. This may differ between the servers.
         campaign_at_start: a server asks for pre-votes as soon as it starts, so that a cluster that
             restarts does not wait for an election timeout. Servers that have a leader refuse.
-            Needs `pre_vote`, and excludes `lease_drift`.
+            It excludes `lease_drift`.
         lease_drift: enables reads under a lease (thesis, 6.4.1), which need no messages. The value
             is the largest difference between the speeds of two servers' clocks, as a fraction; 0.1
             is generous. None disables leases. Reads are linearizable only while this bound holds:
             do not suspend the machines, because their clocks stand still then. A server that was
-            restarted grants no vote for an election timeout. Needs `check_quorum`.
+            restarted grants no vote for an election timeout.
         forward: a follower forwards commands to the leader instead of refusing them with
             `NotLeader`. This is simpler for callers, but a lost message makes the outcome of their
             commands `Indeterminate`. `open_replica` always enables it.
         disk_grace: time that a write may take before its server steps down, refuses requests and is
             not ready, so that a stalled disk stops neither the cluster nor its clients. Choose it
             above the longest `fsync` that you accept.
-        stamp_interval: time without an entry after which the leader appends an empty one. If all
-            servers restart, cluster time loses at most this much of an idle period. None: never,
-            but `open_replica` uses 5 s if a command takes a `Moment`.
         commit_delay: time after which an idle leader tells its followers of a commit, unless
             entries or a heartbeat did so before. A smaller value lets readers at followers continue
             sooner; 0 costs one more message for each single write.
-        thrifty_after: after so many rounds, each within `commit_delay` of the one before, the
-            leader sends rounds only to a majority. The other followers receive a batch after at
-            most four times `commit_delay`. This saves messages and syncs; `commit_delay=0` disables
-            it.
-        entries_max: entries in one AppendEntries message.
-        message_bytes_max: payload bytes in one AppendEntries message. A larger entry is sent alone.
-        inflight_max: AppendEntries messages without a reply that a leader sends to one follower.
-        inflight_bytes_max: payload bytes without a reply that a leader sends to one follower. One
-            message is always allowed.
-        uncommitted_bytes_max: payload bytes in the leader's log that no majority has stored. Above
-            it, commands raise `Overloaded`, so that memory stays bounded without followers.
         unapplied_bytes_max: memory for committed entries that the state machine has not applied
             yet. Above it, commands raise `Overloaded`, and a follower takes no further entries. It
             should exceed `snapshot_bytes`, which a restart applies again.
-        command_bytes_max: size of one command. A larger one raises `ValueError`.
-        pending_max: commands and reads that wait for a result at one server. Above it, further ones
-            raise `Overloaded`.
-        pending_bytes_max: bytes of the commands at one server that the leader has not accepted or
-            refused yet. Above it, further ones raise `Overloaded`.
+        command_bytes_max: size of one command, at most 64 MiB. A larger one raises `ValueError`.
         snapshot_entries: entries that are applied between two snapshots.
         snapshot_bytes: payload bytes that are applied between two snapshots, if that happens first.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little
@@ -85,34 +112,23 @@ class Config:
 
     heartbeat: float = 0.05
     election_timeout: float = 0.5
-    pre_vote: bool = True
-    check_quorum: bool = True
     priority: float = 1.0
     campaign_at_start: bool = False
     lease_drift: float | None = None
     forward: bool = False
     disk_grace: float = 2.0
-    stamp_interval: float | None = None
     commit_delay: float = 0.005
-    thrifty_after: int = 64
-    entries_max: int = 1024
-    message_bytes_max: int = 1 << 20
-    inflight_max: int = 16
-    inflight_bytes_max: int = 16 << 20
-    uncommitted_bytes_max: int = 64 << 20
     unapplied_bytes_max: int = 512 << 20
     command_bytes_max: int = 8 << 20
-    pending_max: int = 65536
-    pending_bytes_max: int = 128 << 20
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
     catch_up_bytes_max: int = 1 << 30
     fork: bool = True
+    tuning: Tuning = field(default=Tuning(), repr=False)
 
     def __attrs_post_init__(self) -> None:
-        for attribute in fields(type(self)):
-            _check_type(attribute.name, getattr(self, attribute.name), attribute.default)
+        _check_types_and_counts(self)
         if self.heartbeat <= 0:
             raise ConfigError(f"heartbeat is {self.heartbeat} s, must be above 0")
         if self.election_timeout < 2 * self.heartbeat:
@@ -122,12 +138,14 @@ class Config:
             )
         if not 0 < self.priority <= 1:
             raise ConfigError(f"priority is {self.priority}, must be above 0 and at most 1")
-        if self.lease_drift is not None and (self.lease_drift < 0 or not self.check_quorum):
-            raise ConfigError("lease_drift must not be negative, and needs check_quorum")
-        if self.campaign_at_start and (not self.pre_vote or self.lease_drift is not None):
-            raise ConfigError("campaign_at_start needs pre_vote, and excludes lease_drift")
-        if self.stamp_interval is not None and self.stamp_interval <= 0:
-            raise ConfigError(f"stamp_interval is {self.stamp_interval} s, must be above 0")
+        if self.lease_drift is not None and self.lease_drift < 0:
+            raise ConfigError(f"lease_drift is {self.lease_drift}, must not be negative")
+        if self.lease_drift is not None and not self.tuning.check_quorum:
+            raise ConfigError("lease_drift needs check_quorum")
+        if self.campaign_at_start and self.lease_drift is not None:
+            raise ConfigError("campaign_at_start excludes lease_drift: choose one of them")
+        if self.campaign_at_start and not self.tuning.pre_vote:
+            raise ConfigError("campaign_at_start needs pre_vote")
         if self.commit_delay < 0:
             raise ConfigError(f"commit_delay is {self.commit_delay} s, must not be negative")
         if self.disk_grace < self.election_timeout:
@@ -135,13 +153,11 @@ class Config:
                 f"disk_grace is {self.disk_grace} s, must be at least election_timeout "
                 f"({self.election_timeout} s)"
             )
-        for name in _COUNTS:
-            if getattr(self, name) < 1:
-                raise ConfigError(f"{name} is {getattr(self, name)}, must be at least 1")
-        if self.tail_entries < 0:
-            raise ConfigError(f"tail_entries is {self.tail_entries}, must not be negative")
-        if self.command_bytes_max > self.uncommitted_bytes_max:
-            raise ConfigError("command_bytes_max must not exceed uncommitted_bytes_max")
+        if self.command_bytes_max > self.tuning.uncommitted_bytes_max:
+            raise ConfigError(
+                f"command_bytes_max is {self.command_bytes_max}, must be at most "
+                f"{self.tuning.uncommitted_bytes_max}"
+            )
 
     @classmethod
     def lan(cls) -> Config:
@@ -154,26 +170,27 @@ class Config:
         return evolve(cls(), heartbeat=0.5, election_timeout=5.0, disk_grace=10.0)
 
 
-_COUNTS = (
-    "thrifty_after",
-    "entries_max",
-    "message_bytes_max",
-    "inflight_max",
-    "inflight_bytes_max",
-    "uncommitted_bytes_max",
-    "unapplied_bytes_max",
-    "command_bytes_max",
-    "pending_max",
-    "pending_bytes_max",
-    "snapshot_entries",
-    "snapshot_bytes",
-    "catch_up_bytes_max",
-)
+def tuned(config: Config, **changes: Any) -> Config:
+    """Like `attrs.evolve`, but also accept the fields of `Tuning`."""
+    internal = {name: changes.pop(name) for name in fields_dict(Tuning) if name in changes}
+    return evolve(config, tuning=evolve(config.tuning, **internal), **changes)
+
+
+def _check_types_and_counts(settings: Config | Tuning) -> None:
+    for attribute in fields(type(settings)):
+        name, value = attribute.name, getattr(settings, attribute.name)
+        _check_type(name, value, attribute.default)
+        least = 0 if name == "tail_entries" else 1
+        if type(attribute.default) is int and value < least:
+            raise ConfigError(f"{name} is {value}, must be at least {least}")
 
 
 def _check_type(name: str, value: object, default: object) -> None:
     """Raise `ConfigError` unless a value has the type of the default."""
-    if isinstance(default, bool):
+    if isinstance(default, Tuning):
+        if not isinstance(value, Tuning):
+            raise ConfigError(f"tuning={value!r} is not a setting for users; leave it out")
+    elif isinstance(default, bool):
         if not isinstance(value, bool):
             raise ConfigError(f"{name} is {value!r}, must be true or false")
     elif value is None and default is None:

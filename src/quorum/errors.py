@@ -210,7 +210,7 @@ class SnapshotFailed(StorageError):
 class CorruptJournal(StorageError):
     """Damage that no crash explains. Nothing was changed: restore the file, or replace the server.
 
-    To replace it run `python -m quorum replace DIRECTORY`, which sets its files aside; then
+    To replace it run `quorum replace DIRECTORY`, which sets its files aside; then
     start the server again, and it receives the state from the leader. The attributes repeat the
     details of the message for programs.
     """
@@ -241,5 +241,5 @@ def describe_loss(names: tuple[str, ...]) -> str:
     return (
         f"a majority has lost its data: the data directories of {', '.join(names)} are new, so no "
         f"leader can be elected. Start them with their old directories, or stop all servers and "
-        f"run `python -m quorum recover` on the survivor with the newest log"
+        f"run `quorum recover` on the survivor with the newest log"
     )

@@ -92,7 +92,7 @@ def _why_no_leader(statistics: Statistics) -> str:
         return (
             f"this server has no data, and waits for the leader of the cluster with ID "
             f"{statistics.awaited_cluster}. If a majority has lost its data, the survivors say "
-            f"so, and one of them needs `python -m quorum recover`"
+            f"so, and one of them needs `quorum recover`"
         )
     if statistics.silent:
         return f"no leader is known, and there is no answer from {', '.join(statistics.silent)}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tomllib
 from collections.abc import Container
 from pathlib import Path
 from typing import Any
@@ -40,7 +41,7 @@ def make(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any
     """
     if not isinstance(table, dict):
         raise error(f"{where} must be a table")
-    known = {one.name: one for one in fields(kind) if one.init}
+    known = {one.name: one for one in fields(kind) if one.init and one.name != "tuning"}  # internal
     if unknown := sorted(table.keys() - known.keys()):
         raise error(f"{where} has no setting {unknown[0]!r}; there are: {', '.join(known)}")
     if missing := [n for n, one in known.items() if one.default is NOTHING and n not in table]:
@@ -52,8 +53,6 @@ def make(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any
 
 
 def _read_file(path: Path, table: str | None, error: type[Exception]) -> dict[str, Any]:
-    import tomllib  # noqa: PLC0415 - programs that only call `make` do not load it
-
     try:
         found: Any = tomllib.loads(path.read_text(encoding="utf-8"))
     except OSError as cause:
@@ -80,8 +79,6 @@ def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:
 
 def _value(text: str) -> Any:
     """Parse a string as a number or a boolean if possible; otherwise return it unchanged."""
-    import tomllib  # noqa: PLC0415 - as above
-
     try:
         return tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:

@@ -28,7 +28,7 @@ from catalog.cluster.requests import ChangeKeyring
 from catalog.config.autopilot import AutopilotConfig
 from quorum import health
 from quorum.batteries import Counter
-from quorum.cli import backup, inspect
+from quorum.cli.app import main
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
 FAST: dict[str, Any] = {
@@ -168,7 +168,7 @@ async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, ca
         return f"c reports that {loss}" in caplog.text and why.startswith(loss)
 
     await eventually(is_reported)
-    assert "python -m quorum recover" in caplog.text
+    assert "quorum recover" in caplog.text
 
 
 @pytest.mark.long
@@ -188,11 +188,11 @@ async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):
         async with serve(tmp_path / "new"):
             pass
         raft = tmp_path / "new" / "raft"
-        inspect.main([str(raft)])
+        main(["inspect", str(raft)])
         (cluster,) = re.findall(r"of cluster '(.*?)'", capsys.readouterr().out)
         shutil.rmtree(raft)
         line = ["restore", str(file), str(raft), "--name", "a", "--cluster", cluster]
-        assert 0 == await trio.to_thread.run_sync(backup.main, line)
+        assert 0 == await trio.to_thread.run_sync(main, ["backup", *line])
         async with serve(tmp_path / "new"):
             with pytest.raises(quorum.ClusterRecovered):
                 await client.read(Counter.get)

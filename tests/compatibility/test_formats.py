@@ -14,7 +14,8 @@ import catalog
 import quorum
 import rumor
 from catalog_agent import snapshots
-from quorum.cli import backup, inspect, recover, replace
+from quorum import backup
+from quorum.cli.app import main
 from quorum.storage.record_format import ChainEnd, pack_record
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.write_samples import open_shop, settings_of
@@ -58,11 +59,11 @@ async def test_a_server_and_its_tools_refuse_a_later_directory(release, capsys, 
         async with open_shop(release, "quorum"):
             pass
     for tool, options in (
-        (inspect, []),
-        (replace, ["--yes"]),
-        (recover, ["--members", "a", "--yes"]),
+        ("inspect", []),
+        ("replace", ["--yes"]),
+        ("recover", ["--members", "a", "--yes"]),
     ):
-        assert 1 == tool.main([str(directory), *options])
+        assert 1 == main([tool, str(directory), *options])
         assert "use the later release" in capsys.readouterr().out
     assert before == files_in(directory)
 
@@ -71,7 +72,7 @@ async def test_a_damaged_version_is_not_taken_for_a_later_one(release):
     """The checksum tells them apart, so that the server can be replaced."""
     make_snapshot_later(release / "quorum", checksum=False)
 
-    assert 0 == replace.main([str(release / "quorum")])
+    assert 0 == main(["replace", str(release / "quorum")])
 
 
 async def test_a_later_backup_is_refused(release):

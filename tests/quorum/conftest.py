@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from attrs import define, field
 
-from quorum import CommandMachine, Config, Entry, Members
+from quorum import CommandMachine, Config, Members
+from quorum.core import Entry
 from quorum.testing.cluster import Cluster
 
 NAMES = ("ann", "bob", "cem")

@@ -7,7 +7,8 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from quorum import Config, Raft
+from quorum import Config
+from quorum.core import Raft
 from quorum.core.events import Recovered
 from quorum.core.messages import Members, SnapshotMark
 from quorum.health import check

@@ -94,13 +94,7 @@ def test_a_replica_in_memory_loads_no_network_no_journal_and_no_unused_types():
     unneeded = (
         *("quorum.net.tcp", "quorum.net.tls", "quorum.net.wire", "quorum.trio.remote"),
         *("quorum.storage.journal", "quorum.storage.snapshot_file", "quorum.sqlite", "sqlite3"),
-        *(
-            "quorum.testing",
-            "quorum.cli.serve",
-            "quorum.cli.backup",
-            "quorum.cli.recover",
-            "quorum.cli.inspect",
-        ),
+        *("quorum.testing", "quorum.cli", "quorum.backup", "quorum.recover"),
         *("quorum.aio", "quorum.blocking", "quorum.batteries", "asyncio", "rumor", "catalog"),
         *("cattrs", "pydantic", "decimal"),
     )

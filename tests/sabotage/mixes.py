@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from tests.simulation.raft.world import Faults
 
 CHANGES = Faults(
@@ -21,10 +21,10 @@ CRASHES = Faults(
 PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.3, drift=0.1)
 """Leaders that sleep, and wake up believing that they lead."""
 
-PLAIN = Config(pre_vote=False, check_quorum=False)
+PLAIN = Config(tuning=Tuning(pre_vote=False, check_quorum=False))
 """Raft as in the paper: a leader that was cut off goes on believing that it leads."""
 
-LEASES = Config(lease_drift=2.0, entries_max=8, snapshot_entries=40, tail_entries=2)
+LEASES = Config(lease_drift=2.0, snapshot_entries=40, tail_entries=2, tuning=Tuning(entries_max=8))
 """Reads under a lease, although the fastest clock may be three times as fast as the slowest."""
 
 DRIFTING = Faults(timed=("leader cut off",), interval=3.0, drift=0.5)

@@ -7,8 +7,8 @@ from itertools import combinations
 from pathlib import Path
 
 import pytest
-from attrs import evolve
 
+from quorum.config import tuned
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.links import CONFIG, HEAL, HOLD_MIN, PLAIN, play
 from tests.simulation.raft.topologies import (
@@ -176,7 +176,7 @@ def test_an_idle_cluster_is_as_quiet(monkeypatch):
 def test_without_check_quorum_a_deaf_leader_stops_all(monkeypatch):
     """Its heartbeats prevent elections, but it receives no replies and commits nothing."""
     situation = Situation(links(3, "a>b a>c bc"), 0, frozenset(range(3)))
-    config = evolve(CONFIG, check_quorum=False)
+    config = tuned(CONFIG, check_quorum=False)
 
     assert situation.electable
     assert not play(situation, hold=HOLD_MIN, config=config).live

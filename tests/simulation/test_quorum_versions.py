@@ -6,7 +6,8 @@ from random import Random
 
 import pytest
 
-from quorum import CommandMachine, Entry, MachineTooOld, Members
+from quorum import CommandMachine, MachineTooOld, Members
+from quorum.core import Entry
 from quorum.core.events import Proposed, UpgradeProposed
 from quorum.core.extensions import versions
 from quorum.machine.state_machine import StateMachine

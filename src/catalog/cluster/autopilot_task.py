@@ -15,6 +15,7 @@ import trio
 from attrs import Factory, define, evolve
 
 import quorum
+import quorum.core
 from catalog.cluster.autopilot import (
     GossipStatus,
     HealthTracker,
@@ -86,7 +87,7 @@ class Autopilot:
             )
 
     async def _follow_leaders(self) -> None:
-        seen: quorum.Announce | None = None
+        seen: quorum.core.Announce | None = None
         with suppress(quorum.Stopped):
             while True:
                 had_leader = seen is not None and seen.leader is not None

@@ -26,6 +26,7 @@ import trio
 from attrs import define
 
 import quorum
+import quorum.storage
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
@@ -51,7 +52,7 @@ class DataDirectory:
             await trio.to_thread.run_sync(_file(self.directory).save, state)
         self.state = state
 
-    def open_storage(self) -> quorum.Storage:
+    def open_storage(self) -> quorum.storage.Storage:
         """Open the storage of Raft; only after the bootstrap."""
         state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.

@@ -14,7 +14,8 @@ from catalog.errors import CatalogError
 from quorum import NotLeader, QuorumError, Stopped
 
 if TYPE_CHECKING:
-    from quorum import Announce, Server
+    from quorum import Server
+    from quorum.core import Announce
 
 log = logging.getLogger("catalog")
 

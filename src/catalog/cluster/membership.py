@@ -23,6 +23,8 @@ import trio
 from attrs import Factory, evolve, frozen
 
 import quorum
+import quorum.net
+import quorum.storage
 import rumor
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.bootstrap_task import (
@@ -57,8 +59,8 @@ class RaftSetup:
     """The bootstrap state, storage and links with which a Raft server is opened."""
 
     state: BootstrapState
-    storage: quorum.Storage
-    links: quorum.Link
+    storage: quorum.storage.Storage
+    links: quorum.net.Link
 
 
 @frozen(eq=False)

@@ -21,6 +21,7 @@ import trio
 from attrs import define, field
 
 import quorum
+import quorum.storage
 import rumor
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
@@ -52,9 +53,9 @@ Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
 class _Disk(DataDirectory):
     """A data directory in memory, which outlives its node."""
 
-    storage: quorum.Storage | None = None
+    storage: quorum.storage.Storage | None = None
 
-    def open_storage(self) -> quorum.Storage:
+    def open_storage(self) -> quorum.storage.Storage:
         if self.storage is None:
             self.storage = super().open_storage()
         return self.storage

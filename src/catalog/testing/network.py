@@ -21,6 +21,7 @@ from trio.testing import (
 )
 
 import quorum
+import quorum.net
 import rumor
 from catalog.rpc.channel import FAULTS, Channel
 from catalog.rpc.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
@@ -163,7 +164,7 @@ class Transports:
         """False: a node of the model never loses its disk."""
         return False
 
-    def open_links(self, _cluster_id: str) -> quorum.Link:
+    def open_links(self, _cluster_id: str) -> quorum.net.Link:
         """Return the links of the Raft server."""
         return self._network.raft.link(self._name)
 

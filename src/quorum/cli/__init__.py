@@ -1,1 +1,1 @@
-"""The tools of an operator, one module for each subcommand."""
+"""The command `quorum`. Its entry point is in `app`, and each subcommand has a module."""

@@ -1,4 +1,4 @@
-"""Describe a server's data directory: `python -m quorum inspect DIRECTORY`. Changes nothing.
+"""Describe a server's data directory: `quorum inspect DIRECTORY`. Changes nothing.
 
 Prints the segments of the journal, the snapshots, the state that a restart would find, and all
 damage; with `--records` also each record. The exit status is 0 if a server could start from the
@@ -9,8 +9,8 @@ last record may look torn, because it is being written.
 from __future__ import annotations
 
 import sys
-from argparse import ArgumentParser, RawDescriptionHelpFormatter
-from collections.abc import Generator, Iterator, Sequence
+from argparse import ArgumentParser, Namespace
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 from quorum.core.effects import Persist, Trim
@@ -145,16 +145,14 @@ def look(directory: Path, *, each_record: bool = False) -> list[str]:
             return lines
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; see the module's docstring."""
-    parser = ArgumentParser(
-        prog="python -m quorum inspect",
-        description=__doc__,
-        formatter_class=RawDescriptionHelpFormatter,
-    )
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
     parser.add_argument("directory", type=Path, help="a server's data directory")
     parser.add_argument("--records", action="store_true", help="print every record")
-    options = parser.parse_args(arguments)
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
     write = sys.stdout.write
     try:
         lines = look(options.directory, each_record=options.records)
@@ -164,7 +162,3 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for line in lines:
         write(f"{line}\n")
     return 0 if lines[-1].startswith("ok") else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,16 +1,15 @@
 """Show and change the members of a running cluster, through any of its servers.
 
-    python -m quorum members 10.0.0.1:7000,10.0.0.2:7000 list
-    python -m quorum members 10.0.0.1:7000 add dan 10.0.0.4:7000
+    quorum members 10.0.0.1:7000,10.0.0.2:7000 list
+    quorum members 10.0.0.1:7000 add dan 10.0.0.4:7000
 
 The exit status is 0 on success, 1 if the request failed, and 2 for invalid arguments.
 """
 
 from __future__ import annotations
 
-import argparse
 import sys
-from collections.abc import Sequence
+from argparse import ArgumentParser, Namespace
 
 import trio
 
@@ -18,7 +17,7 @@ from quorum.errors import QuorumError
 from quorum.net.tls import Tls
 from quorum.trio.remote.client import TIMEOUT, Status, connect
 
-_COMMANDS = {
+_ACTIONS = {
     "list": ("", "show the members and the leader"),
     "add": ("name address", "add a server; it becomes a voter when it has caught up"),
     "remove": ("name", "remove a server"),
@@ -28,33 +27,32 @@ _COMMANDS = {
 }
 
 
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command line, and return the exit status."""
-    parser = argparse.ArgumentParser(
-        prog="python -m quorum members",
-        description=__doc__,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
     parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
     parser.add_argument("--tls", nargs=3, metavar=("CERT", "KEY", "CA"), help="PEM files")
     parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
-    commands = parser.add_subparsers(dest="command", required=True)
-    for name, (arguments, text) in _COMMANDS.items():
+    commands = parser.add_subparsers(dest="action", required=True)
+    for name, (arguments, text) in _ACTIONS.items():
         command = commands.add_parser(name, help=text)
         for argument in arguments.split():
             command.add_argument(argument)
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
     try:
-        trio.run(_run, parser.parse_args(argv))
+        trio.run(_request, options)
     except (QuorumError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
     return 0
 
 
-async def _run(options: argparse.Namespace) -> None:
+async def _request(options: Namespace) -> None:
     tls = Tls(*options.tls) if options.tls else None
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
-        match options.command:
+        match options.action:
             case "add":
                 await client.add_member(options.name, options.address)
             case "remove":
@@ -67,7 +65,7 @@ async def _run(options: argparse.Namespace) -> None:
                 return
             case "transfer":
                 await client.transfer_leadership(options.name)
-        if options.command != "list":
+        if options.action != "list":
             sys.stdout.write("Done. The members are now:\n")
         sys.stdout.write(_table(await client.status()))
 
@@ -83,7 +81,3 @@ def _table(status: Status) -> str:
         f"{name:{width}}  {addresses.get(name, '-'):21}  {roles.get(name, 'voter')}\n"
         for name in members.everyone
     )
-
-
-if __name__ == "__main__":
-    sys.exit(main())

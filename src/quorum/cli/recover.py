@@ -1,10 +1,10 @@
-"""Recover from the permanent loss of a majority: `python -m quorum recover DIRECTORY ...`.
+"""Recover from the permanent loss of a majority: `quorum recover DIRECTORY ...`.
 
 Raft cannot do this, by design: without a majority of the old configuration it is impossible to know
 what was committed. So this is an unsafe operation, for the case that the disks of a majority will
 never come back. It takes the directory of ONE surviving server, which must not run, and makes it a
 new cluster with a new ID. All that is in its log counts as committed. Sessions end, clients notice
-the change, and no index is used twice (see `quorum.core.extensions.lineage`).
+the change, and no index is used twice.
 
     1. Stop all servers that are left. Run this on each of them, with --members and its own name,
        without --yes: it changes nothing, and tells where the log ends. Choose the one whose last
@@ -25,11 +25,10 @@ from __future__ import annotations
 
 import shutil
 import sys
-from argparse import ArgumentParser, ArgumentTypeError, RawDescriptionHelpFormatter
-from collections.abc import Iterator, Sequence
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from collections.abc import Iterator
 from pathlib import Path
 
-import trio
 from attrs import frozen
 
 from quorum.core.effects import Persist
@@ -37,7 +36,6 @@ from quorum.core.events import Recovered
 from quorum.core.log import Log
 from quorum.core.messages import Index, Members
 from quorum.errors import QuorumError, StorageError
-from quorum.storage import Storage
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.journal_files import (
     JournalFiles,
@@ -53,30 +51,6 @@ from quorum.storage.replay import Outline
 from quorum.trio.recovery import begin_recovery
 from quorumkit.addresses import parse_address
 
-__all__ = ["recover"]
-
-
-async def recover(storage: Storage, members: Members, *, first_index: Index | None = None) -> None:
-    """Do for any storage what the command does for a directory, but without making a copy.
-
-    Args:
-        storage: the storage of a server that does not run. It is loaded and closed.
-        members: the members of the new cluster; best this server alone.
-        first_index: the index at which the new log begins. It must exceed every index that any
-            cluster with this data has reached; None: the time in microseconds.
-
-    Raises:
-        ConfigError: this server is not one of the voters, or the first index is not beyond its log.
-        StorageError: the storage is damaged or in use.
-
-    """
-    try:
-        found, node = await storage.load(), getattr(storage, "node", None)
-        await storage.persist([begin_recovery(found, node, members, first_index)])
-    finally:
-        with trio.CancelScope(shield=True):
-            await storage.close()
-
 
 @frozen
 class Plan:
@@ -90,7 +64,7 @@ class Plan:
 def examine(
     directory: Path, members: Members, *, disk: Disk, first_index: Index | None = None
 ) -> Plan:
-    """Read the directory and plan the recovery, without changing anything; see `recover`."""
+    """Read the directory and plan the recovery, without changing anything."""
     if not any(name.startswith("journal-") for name in disk.names(directory)):
         hint = ". Try its folder `raft`" if "raft" in disk.names(directory) else ""
         raise StorageError(f"{directory} has no journal: it is not a server's data directory{hint}")
@@ -198,12 +172,8 @@ def _members(text: str) -> Members:
     return Members(voters=names, addresses=addresses.items())
 
 
-def _parser() -> ArgumentParser:
-    parser = ArgumentParser(
-        prog="python -m quorum recover",
-        description=__doc__,
-        formatter_class=RawDescriptionHelpFormatter,
-    )
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
     parser.add_argument("directory", type=Path, help="the data directory of one survivor")
     parser.add_argument(
         "--members",
@@ -219,12 +189,10 @@ def _parser() -> ArgumentParser:
     )
     parser.add_argument("--copy-to", type=Path, help="a new folder for the copy of the files")
     parser.add_argument("--first-index", type=int, help="by default the time in microseconds")
-    return parser
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; see the module's docstring."""
-    options = _parser().parse_args(arguments)
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
     directory, disk, write = options.directory, RealDisk(), sys.stdout.write
     try:
         plan = examine(directory, options.members, disk=disk, first_index=options.first_index)
@@ -241,7 +209,3 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
     write(f"\nDone. The files as they were are in {copy}. Start the server, then add others.\n")
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""Set a damaged data directory aside: `python -m quorum replace DIRECTORY`.
+"""Set a damaged data directory aside: `quorum replace DIRECTORY`.
 
 A journal that is damaged elsewhere than in its last write has lost entries or votes that other
 servers rely on, so it cannot be repaired. The server starts again with an empty directory, which
@@ -11,7 +11,7 @@ has a new server ID. It receives the state from the leader, and votes again when
     3. Start the server with its usual name and settings.
     4. When it is ready, you can delete that folder.
 
-A majority of the servers must be intact and running. If not, see `quorum.cli.recover`.
+A majority of the servers must be intact and running. If not, see `quorum recover`.
 
 The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid options.
 """
@@ -19,8 +19,8 @@ The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 f
 from __future__ import annotations
 
 import sys
-from argparse import ArgumentParser, RawDescriptionHelpFormatter
-from collections.abc import Iterator, Sequence
+from argparse import ArgumentParser, Namespace
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -128,20 +128,18 @@ def _damage(directory: Path, owner: Opening | None, disk: Disk) -> CorruptJourna
     return None
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; see the module's docstring."""
-    parser = ArgumentParser(
-        prog="python -m quorum replace",
-        description=__doc__,
-        formatter_class=RawDescriptionHelpFormatter,
-    )
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
     parser.add_argument("directory", type=Path, help="the data directory of the damaged server")
     parser.add_argument(
         "--yes",
         action="store_true",
         help="make the change; without this option it is only described",
     )
-    options = parser.parse_args(arguments)
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
     write = sys.stdout.write
     try:
         damage = examine(options.directory, disk=RealDisk())
@@ -156,7 +154,3 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
     write(f"\nDone: {damage.aside} has the old data. Start the server.\n")
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

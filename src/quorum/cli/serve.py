@@ -2,14 +2,14 @@ r"""Run one server of a replicated class until SIGTERM or SIGINT. Programs use `
 
 A cluster of one server, for development:
 
-    python -m quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
+    quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
 
 One of three servers. All of them get the same --members:
 
-    python -m quorum serve shop:Shop --data-dir /var/lib/shop --name ann --http 10.0.0.1:7080 \
+    quorum serve shop:Shop --data-dir /var/lib/shop --name ann --http 10.0.0.1:7080 \
         --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
 
-A server whose name is not in --members waits until `python -m quorum members ... add` adds it.
+A server whose name is not in --members waits until `quorum members ... add` adds it.
 Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
 
 The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
@@ -20,8 +20,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
-from collections.abc import Sequence
+from argparse import ArgumentParser, Namespace
 from contextlib import suppress
 from pathlib import Path
 from pkgutil import resolve_name
@@ -46,9 +45,8 @@ HAND_OVER_TIMEOUTS: Final = 2
 """Election timeouts for which a leader that is about to stop tries to find a successor."""
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; see the module's docstring."""
-    options = _parser().parse_args(arguments)
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
     try:
         state = _load(options.state)
         logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
@@ -86,6 +84,8 @@ async def _hand_over(server: Server) -> None:
 
 def _load(target: str) -> object:
     """Return a new object of the class `module:Class`."""
+    if "" not in sys.path and str(Path.cwd()) not in sys.path:
+        sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, but an installed command not
     try:
         make = resolve_name(target)
     except (ImportError, AttributeError, ValueError) as error:
@@ -122,12 +122,8 @@ def _settings(options: Namespace, state: object) -> Settings:
     return make_settings(found, f"the options, {source}")
 
 
-def _parser() -> ArgumentParser:
-    parser = ArgumentParser(
-        prog="python -m quorum serve",
-        description=__doc__,
-        formatter_class=RawDescriptionHelpFormatter,
-    )
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
     add = parser.add_argument
     add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
     add("--data-dir", dest="directory", type=Path, help="this server's own directory")
@@ -140,4 +136,3 @@ def _parser() -> ArgumentParser:
     add("--tls-clients", metavar="NAME,...", help="names in the certificates of clients")
     add("--config", type=Path, metavar="FILE", help="TOML; see `quorum.settings`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
-    return parser

@@ -1,8 +1,3 @@
-from quorum.codec import pack as pack
-from quorum.codec import pack_mark as pack_mark
-from quorum.codec import read_version as read_version
-from quorum.codec import unpack as unpack
-from quorum.codec import unpack_mark as unpack_mark
 from quorum.core.effects import Admit as Admit
 from quorum.core.effects import Announce as Announce
 from quorum.core.effects import Answer as Answer
@@ -66,8 +61,7 @@ from quorum.core.messages import SnapshotMark as SnapshotMark
 from quorum.core.messages import Term as Term
 from quorum.core.messages import TimeoutNow as TimeoutNow
 from quorum.core.messages import VoteReply as VoteReply
+from quorum.core.messages import read_version as read_version
 from quorum.core.raft import Raft as Raft
 from quorum.core.raft import Statistics as Statistics
-from quorum.pending.futures import Future as Future
-from quorum.pending.futures import SharedFuture as SharedFuture
-from quorum.pending.requests import Pending as Pending
+from quorum.core.state import Difference as Difference

@@ -16,12 +16,11 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 
-from attrs import field
+from attrs import define, field
 
 from quorum.core.effects import Send
 from quorum.core.events import Ticket
 from quorum.core.messages import Index
-from quorum.core.values import define
 from quorumkit.contract import HALF_DONE
 
 HELD_MAX = 4096

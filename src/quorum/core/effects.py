@@ -10,9 +10,10 @@ from __future__ import annotations
 from enum import Enum
 from typing import TypeAlias, final
 
+from attrs import define, frozen
+
 from quorum.core.events import Tag, Ticket
 from quorum.core.messages import Entries, Index, Message, NodeId, SnapshotMark, Term
-from quorum.core.values import frozen, value
 
 
 class Role(Enum):
@@ -60,7 +61,7 @@ class Refusal(Enum):
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Send:
     """Send a message to one peer; it may be lost, duplicated or reordered."""
 
@@ -82,7 +83,7 @@ class SendSnapshot:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Persist:
     """Make this state durable in one atomic write, then report `Persisted(ticket)`.
 
@@ -99,7 +100,7 @@ class Persist:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Apply:
     """Apply these committed and durable entries, then report `Applied(entries.last)`."""
 
@@ -134,7 +135,7 @@ class Trim:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Admit:
     """The tagged request was appended at index `first` in term `term`, but is not committed yet.
 
@@ -148,7 +149,7 @@ class Admit:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Answer:
     """The tagged request may proceed: the state machine has applied at least `index`."""
 

@@ -37,7 +37,7 @@ def election_timeout(state: State) -> None:
         return
     # A voter whose server ID is not in the configuration yet campaigns too. It cannot win, but it
     # makes itself known, so that the leader can send it the log.
-    campaign(state, pre_vote=state.config.pre_vote or not may_lead)
+    campaign(state, pre_vote=state.config.tuning.pre_vote or not may_lead)
 
 
 def on_peer_stopped(state: State, peer: NodeId) -> None:
@@ -49,7 +49,7 @@ def on_peer_stopped(state: State, peer: NodeId) -> None:
     timeout.
     """
     config = state.config
-    if peer == state.leader and config.pre_vote and config.lease_drift is None:
+    if peer == state.leader and config.tuning.pre_vote and config.lease_drift is None:
         state.heard = float("-inf")
         turn = 1 + sum(peer != voter < state.id for voter in state.log.members.voters)
         soon = state.now + turn * config.heartbeat / config.priority
@@ -115,7 +115,7 @@ def on_request_vote(
     # current leader, it does not update its term or grant its vote" (§6). That leader may lead an
     # older term than ours, if we learned the newer one from a third server; its lease still
     # relies on us.
-    promised = state.config.check_quorum and not request.disrupt and _has_leader(state)
+    promised = state.config.tuning.check_quorum and not request.disrupt and _has_leader(state)
     if request.term > state.term:
         if promised:
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias, final
 
-from attrs import field
+from attrs import define, field, frozen
 
 from quorum.core.messages import (
     ANONYMOUS,
@@ -20,7 +20,6 @@ from quorum.core.messages import (
     SnapshotMark,
     Term,
 )
-from quorum.core.values import frozen, value
 
 Tag: TypeAlias = int
 """The driver's ID of a request, unique while the server runs. The answer carries it too."""
@@ -48,7 +47,7 @@ class Recovered:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Received:
     """A message arrived from another server."""
 
@@ -88,7 +87,7 @@ class PartReceived:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Proposed:
     """A request to append these commands to the log, consecutively and all or none.
 
@@ -100,7 +99,7 @@ class Proposed:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class ReadRequested:
     """The application wants to read the state machine (thesis 6.4).
 
@@ -148,7 +147,7 @@ class TransferRequested:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Persisted:
     """Everything up to and including this ticket is durable: it survives a power cut."""
 
@@ -156,7 +155,7 @@ class Persisted:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class Applied:
     """The state machine has applied everything up to and including this index."""
 

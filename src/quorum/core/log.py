@@ -17,9 +17,7 @@ from itertools import pairwise
 
 from attrs import define, field
 
-from quorum.codec import read_version
-from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term
-from quorum.core.payloads import JoinedPayloads
+from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term, read_version
 
 
 @define(init=False)
@@ -37,9 +35,6 @@ class Log:
     _terms: list[Term] = field(repr=False)
     _stamps: list[int] = field(repr=False)
     _kinds: bytearray = field(repr=False)
-    _loaded: JoinedPayloads | None = field(repr=False)
-    """The payloads before `_payloads_first`, if they are still packed since the restart."""
-    _payloads_first: Index
     _payloads: list[bytes] = field(repr=False)
     _members: list[tuple[Index, Members]]
     """Configurations by index, oldest first; never empty."""
@@ -56,9 +51,6 @@ class Log:
         self._members = [(mark.members_index, mark.members)]
         self.members = mark.members
         self._versions = [(mark.index, mark.version)]
-        self._loaded, self._payloads_first = None, entries.first
-        if isinstance(entries.payloads, JoinedPayloads):
-            self._loaded, self._payloads_first = entries.payloads, entries.last + 1
         self.append(entries)
 
     @property
@@ -125,8 +117,7 @@ class Log:
         self._terms.extend(entries.terms)
         self._stamps.extend(entries.stamps)
         self._kinds.extend(entries.kinds)
-        if entries.payloads is not self._loaded:
-            self._payloads.extend(entries.payloads)
+        self._payloads.extend(entries.payloads)
         self.last_index += len(entries.terms)
         if not entries.only_commands():
             for index, payload in entries.of_kind(Kind.MEMBERS):
@@ -141,9 +132,8 @@ class Log:
         """Drop the entry at `start` and all that follow it."""
         assert start > self.mark.index, "what a snapshot covers was committed"
         position = start - self.first
-        for column in (self._terms, self._stamps, self._kinds):
+        for column in (self._terms, self._stamps, self._kinds, self._payloads):
             del column[position:]
-        self._keep_payloads(self.first, start)
         self.last_index = start - 1
         for newest in (self._members, self._versions):
             while newest[-1][0] >= start:
@@ -154,34 +144,17 @@ class Log:
         """Return the run from `start` up to, not including, `stop`."""
         low, high = start - self.first, stop - self.first
         assert 0 <= low <= high <= len(self._terms), "a slice lies inside the log"
-        if self._loaded is None:
-            payloads = tuple(self._payloads[low:high])
-        else:
-            payloads = (*self._loaded[low:high], *self._appended(start, stop))
         return Entries(
             start,
             tuple(self._terms[low:high]),
             tuple(self._stamps[low:high]),
             bytes(self._kinds[low:high]),
-            payloads,
+            tuple(self._payloads[low:high]),
         )
 
     def size(self, start: Index, stop: Index) -> int:
         """Return the payload bytes from `start` up to, not including, `stop`."""
-        if self._loaded is not None:
-            loaded = self._loaded.cut(start - self.first, stop - self.first)
-            return loaded.size + sum(map(len, self._appended(start, stop)))
         return sum(map(len, self._payloads[start - self.first : stop - self.first]))
-
-    def _appended(self, start: Index, stop: Index) -> list[bytes]:
-        first = self._payloads_first
-        return self._payloads[max(start - first, 0) : max(stop - first, 0)]
-
-    def _keep_payloads(self, start: Index, stop: Index) -> None:
-        self._payloads = self._appended(start, stop)
-        if self._loaded is not None:
-            self._loaded = self._loaded.cut(start - self.first, stop - self.first) or None
-        self._payloads_first = stop - len(self._payloads)
 
     def fit(self, start: Index, entries_max: int, bytes_max: int) -> Index:
         """Return the end of the longest run from `start` within both limits (at least 1 entry)."""
@@ -223,9 +196,8 @@ class Log:
         base_term = self.term_at(first - 1)
         assert base_term is not None
         drop = first - self.first
-        for column in (self._terms, self._stamps, self._kinds):
+        for column in (self._terms, self._stamps, self._kinds, self._payloads):
             del column[:drop]
-        self._keep_payloads(first, self.last_index + 1)
         self.first, self.base_term, self.mark = first, base_term, mark
         newer = [pair for pair in self._members if pair[0] > mark.index]
         self._members = [(mark.members_index, mark.members), *newer]
@@ -241,7 +213,7 @@ class Log:
         """Assert what must hold between calls; for tests and simulations."""
         length = self.last_index - self.first + 1
         assert length == len(self._terms) == len(self._stamps) == len(self._kinds)
-        assert length == len(self._loaded or ()) + len(self._payloads)
+        assert length == len(self._payloads)
         assert self.first <= self.mark.index + 1 <= self.last_index + 1
         assert all(a <= b for a, b in pairwise([self.base_term, *self._terms])), "terms never fall"
         assert all(a[0] < b[0] for a, b in pairwise(self._members))

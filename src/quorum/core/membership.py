@@ -18,12 +18,12 @@ from typing import TypeAlias
 
 from attrs import evolve
 
-from quorum.codec import MEMBERS_BYTES_MAX
 from quorum.core import forwarding
 from quorum.core.effects import Admit, Refusal
 from quorum.core.events import MembersProposed
 from quorum.core.messages import (
     ID_LENGTH_MAX,
+    MEMBERS_BYTES_MAX,
     Index,
     Kind,
     Members,

@@ -3,19 +3,20 @@
 The transport identifies the sender. This module has only data; the rules are in `quorum.core`.
 References are to the Raft paper (Ongaro and Ousterhout, 2014, the extended version) by section and
 figure, and to Ongaro's thesis by chapter.
+
+Treat all of them as immutable. Those of every round, like the events and effects of every round,
+are not `frozen`, because a frozen instance takes three times as long to create.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from typing import TypeAlias, final
 
 import attrs
-from attrs import field
-
-from quorum.core.values import define, frozen, value
+from attrs import define, field, frozen
 
 NodeId: TypeAlias = str
 """A server's name, unique in its cluster. It stays the same when the server gets a new disk."""
@@ -36,6 +37,15 @@ Term: TypeAlias = int
 
 NUMBER_MAX = 1 << 62
 """The highest term or snapshot index that a server accepts. It leaves room to count in 64 bits."""
+
+ENTRIES_MAX = 1 << 20
+"""The limit on entries in one run. It is far above any `Tuning.entries_max`."""
+
+MEMBERS_BYTES_MAX = 1 << 16
+"""The size limit of a configuration, enough for hundreds of servers with their addresses."""
+
+VERSION_MAX = (1 << 32) - 1
+"""The highest version of a machine."""
 
 NAME_BYTES_MAX = 255
 """UTF-8 bytes in the name of a server or cluster."""
@@ -92,8 +102,7 @@ class Entries:
     stamps: tuple[int, ...] = ()
     """Cluster time in milliseconds, given by the leader that appended the entry (see `clock`)."""
     kinds: bytes = b""
-    payloads: Sequence[bytes] = ()
-    """A tuple, except in the log that a journal has loaded (see `quorum.core.payloads`)."""
+    payloads: tuple[bytes, ...] = ()
     packed: bytes | None = field(default=None, eq=False, repr=False, init=False)
     """The run as `quorum.codec` packs it, kept once it is known, so that a run goes from the
     socket to the disk, or from the caller to all followers, with its bytes copied only once."""
@@ -134,6 +143,14 @@ class Entries:
             self.kinds[low:high],
             self.payloads[low:high],
         )
+
+
+def read_version(payload: bytes) -> int:
+    """Parse the payload of a `Kind.VERSION` entry; raise ValueError if it is invalid."""
+    version = int(payload) if payload.isdigit() and len(payload) <= 10 else 0
+    if not 1 <= version <= VERSION_MAX or payload != b"%d" % version:
+        raise ValueError(f"{payload[:20]!r} is not the version of a machine")
+    return version
 
 
 def check_name(name: object) -> None:
@@ -326,7 +343,7 @@ class VoteReply:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class AppendEntries:
     """Invoked by the leader to replicate log entries; also its heartbeat (Figure 2, §5.3)."""
 
@@ -345,7 +362,7 @@ class AppendEntries:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class AppendReply:
     """Answer to AppendEntries and to an installed snapshot."""
 
@@ -364,7 +381,7 @@ class AppendReply:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class ConfirmLeader:
     """The leader asks whether its term is still the newest (see `extensions.confirmation`)."""
 
@@ -373,7 +390,7 @@ class ConfirmLeader:
 
 
 @final
-@value
+@define(unsafe_hash=True)
 class ConfirmReply:
     """The follower was in the leader's term when it received this round."""
 

@@ -12,10 +12,9 @@ from __future__ import annotations
 from collections import deque
 from enum import Enum
 
-from attrs import field
+from attrs import define, field
 
 from quorum.core.messages import Index, ServerId
-from quorum.core.values import define
 
 
 class Mode(Enum):

@@ -19,7 +19,6 @@ from collections.abc import Iterable
 from math import inf
 from typing import TYPE_CHECKING, assert_never, get_args
 
-from quorum.codec import read_version
 from quorum.config import Config
 from quorum.core import election, forwarding, membership, reads, replication, snapshots, transfer
 from quorum.core.durability import DurabilityGate
@@ -79,6 +78,7 @@ from quorum.core.messages import (
     Term,
     TimeoutNow,
     VoteReply,
+    read_version,
 )
 from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received, withdraw

@@ -216,7 +216,7 @@ def _any_peer_lags(state: State) -> bool:
     last, config = state.log.last_index, state.config
     for name, peer in state.peers.items():
         lacks = peer.next <= last and name not in state.deferred
-        if lacks and peer.ready(config.inflight_max, config.inflight_bytes_max):
+        if lacks and peer.ready(config.tuning.inflight_max, config.tuning.inflight_bytes_max):
             return True
     return False
 
@@ -225,7 +225,7 @@ def _send_entries(
     state: State, name: NodeId, peer: Progress, runs: dict[Index, AppendEntries]
 ) -> None:
     log, config = state.log, state.config
-    messages_max, bytes_max = config.inflight_max, config.inflight_bytes_max
+    messages_max, bytes_max = config.tuning.inflight_max, config.tuning.inflight_bytes_max
     while peer.next <= log.last_index and peer.ready(messages_max, bytes_max):
         message = runs.get(peer.next)
         if message is None:
@@ -233,7 +233,7 @@ def _send_entries(
             if previous_term is None:
                 _send_snapshot(state, name, peer)
                 return
-            stop = log.fit(peer.next, config.entries_max, config.message_bytes_max)
+            stop = log.fit(peer.next, config.tuning.entries_max, config.tuning.message_bytes_max)
             run = state.cut(peer.next, stop)
             message = runs[peer.next] = _append_entries(state, previous_term, run)
         state.send(name, message)

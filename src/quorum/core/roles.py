@@ -122,7 +122,7 @@ def check_quorum(state: State) -> None:
     """Step down if no majority answers (thesis 6.2)."""
     if state.now - quorum_contact(state) < state.config.election_timeout:
         state.leader = None if state.founding else state.id
-    elif state.config.check_quorum:
+    elif state.config.tuning.check_quorum:
         become_follower(state, state.term, None, "no contact with a majority")
     else:  # stay leader, but refuse requests so that callers do not wait for ever
         state.leader, state.because = None, "no contact with a majority"

@@ -11,7 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 import attrs
-from attrs import field
+from attrs import define, field, frozen
 
 from quorum.config import Config
 from quorum.core.durability import DurabilityGate
@@ -36,7 +36,6 @@ from quorum.core.messages import (
     Term,
 )
 from quorum.core.progress import Progress
-from quorum.core.values import define, frozen
 
 if TYPE_CHECKING:
     from random import Random
@@ -399,7 +398,7 @@ class State:
     def overloaded(self) -> bool:
         """True if too many entries wait for a majority, or for the state machine."""
         return (
-            self.uncommitted_bytes >= self.config.uncommitted_bytes_max
+            self.uncommitted_bytes >= self.config.tuning.uncommitted_bytes_max
             or self.log.last_index - self.commit >= UNCOMMITTED_ENTRIES_MAX
             or self.is_backlogged
         )

@@ -15,9 +15,8 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-from attrs import asdict
+from attrs import asdict, frozen
 
-from quorum.core.values import frozen
 from quorum.machine.result_codec import decode
 
 MAGIC: Final = b"quorum.sessions/2\n"

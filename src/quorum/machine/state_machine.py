@@ -16,10 +16,9 @@ from logging import WARNING
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
-from attrs import field
+from attrs import field, frozen
 
 from quorum.core.messages import Entries, Entry, Index
-from quorum.core.values import frozen
 from quorum.errors import (
     AppliedWithoutResult,
     CommandFailed,

@@ -128,8 +128,7 @@ class TcpLinks:
             raise ConfigError(f"bootstrap_wait is {bootstrap_wait} s, must not be negative")
         if frame_bytes_max(config) == FRAME_BYTES_MAX:
             raise ConfigError(
-                f"command_bytes_max and message_bytes_max must leave room within a frame of "
-                f"{FRAME_BYTES_MAX} bytes"
+                f"command_bytes_max must leave room within a frame of {FRAME_BYTES_MAX} bytes"
             )
         try:
             if listen is not None:

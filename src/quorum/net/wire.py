@@ -27,16 +27,7 @@ from typing import assert_never
 
 from attrs import astuple, frozen
 
-from quorum.codec import (
-    COMMANDS_MAX,
-    MEMBERS_BYTES_MAX,
-    pack,
-    pack_mark,
-    read_version,
-    unpack,
-    unpack_mark,
-    unpack_members,
-)
+from quorum.codec import COMMANDS_MAX, pack, pack_mark, unpack, unpack_mark, unpack_members
 from quorum.config import Config
 from quorum.core.effects import Refusal
 from quorum.core.extensions.lineage import check_clusters
@@ -46,6 +37,7 @@ from quorum.core.messages import (
     DIGESTS_MAX,
     ENVIRONMENT_LENGTH_MAX,
     ID_LENGTH_MAX,
+    MEMBERS_BYTES_MAX,
     NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
@@ -68,6 +60,7 @@ from quorum.core.messages import (
     TimeoutNow,
     VoteReply,
     check_name,
+    read_version,
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
@@ -428,9 +421,9 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def frame_bytes_max(config: Config) -> int:
     """Return the size of the longest body that a server with these settings sends."""
-    payload = max(config.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
+    payload = max(config.tuning.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
     # An entry takes 5 bytes, plus 24 if all terms and stamps differ. In a `Forward` they do not.
-    columns = max(32 * config.entries_max, 5 * COMMANDS_MAX)
+    columns = max(32 * config.tuning.entries_max, 5 * COMMANDS_MAX)
     return min(FRAME_BYTES_MAX, payload + columns + MEMBERS_BYTES_MAX)
 
 

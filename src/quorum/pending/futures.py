@@ -216,7 +216,7 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             return differs(in_doubt=False)
         case Refusal.OVERLOADED:
             return Overloaded(
-                "too many bytes wait for a majority (uncommitted_bytes_max); nothing was written: "
+                "too many bytes wait for a majority or for the state machine; nothing was written: "
                 "back off, then retry"
             )
         case Refusal.NO_TAKEOVER:

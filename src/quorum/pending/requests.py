@@ -24,7 +24,7 @@ from itertools import count
 from math import inf
 from typing import Any, Generic, NoReturn, TypeVar, overload
 
-from quorum.codec import COMMANDS_MAX, MEMBERS_BYTES_MAX
+from quorum.codec import COMMANDS_MAX
 from quorum.config import Config
 from quorum.core.effects import Refuse
 from quorum.core.events import (
@@ -36,7 +36,7 @@ from quorum.core.events import (
     TransferRequested,
     UpgradeProposed,
 )
-from quorum.core.messages import Entries, Index, Members, NodeId, Term
+from quorum.core.messages import MEMBERS_BYTES_MAX, Entries, Index, Members, NodeId, Term
 from quorum.errors import Overloaded
 from quorum.pending.futures import (
     Future,
@@ -97,7 +97,7 @@ class Pending(Generic[F, S]):
         self._shared_future: type[S] = futures[1]
         self._tags = count(1)
         self._waiting = 0
-        self._waiting_max = config.pending_max
+        self._waiting_max = config.tuning.pending_max
         self._bytes = 0
         """The size of the commands that are gathered or asked."""
         self._gathered: list[Group] = []
@@ -108,7 +108,7 @@ class Pending(Generic[F, S]):
         self._asked: dict[Tag, Group] = {}
         self._admitted: list[Group] = []
         self._closed: MakeError | None = None
-        self._entries_max = min(config.entries_max, COMMANDS_MAX)
+        self._entries_max = min(config.tuning.entries_max, COMMANDS_MAX)
         self._lone_batches = 0
         self.on_request: Callable[[], None] = lambda: None
         """Called when `gather` has a new event. It may complete the request at once."""
@@ -347,7 +347,7 @@ class Pending(Generic[F, S]):
     def _reject(self) -> NoReturn:
         self.raise_if_closed()
         raise Overloaded(
-            f"{self._waiting} requests wait for an answer here (pending_max); nothing was "
+            f"{self._waiting} requests wait for an answer here, which is the limit; nothing was "
             f"written: back off, then retry"
         )
 
@@ -360,10 +360,10 @@ class Pending(Generic[F, S]):
             )
         if self._waiting >= self._waiting_max:
             self._reject()
-        if self._bytes >= self._config.pending_bytes_max:
+        if self._bytes >= self._config.tuning.pending_bytes_max:
             self.raise_if_closed()
             raise Overloaded(
-                f"commands of {self._bytes} bytes wait for the leader here (pending_bytes_max); "
+                f"commands of {self._bytes} bytes wait for the leader here, which is the limit; "
                 f"nothing was written: back off, then retry"
             )
         self._waiting += 1
@@ -372,7 +372,7 @@ class Pending(Generic[F, S]):
             group = self._gathered[-1]
             if (
                 len(group.commands) + entries <= self._entries_max
-                and group.size + size <= self._config.message_bytes_max
+                and group.size + size <= self._config.tuning.message_bytes_max
             ):
                 group.size += size
                 return group

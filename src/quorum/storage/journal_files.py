@@ -6,8 +6,8 @@
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
     state/                   the files of a state machine on disk; see `quorum.OnDisk`
     *.new                    unfinished files; each gets its final name when it is complete
-    damaged-1/               files that `quorum.cli.replace` has set aside; the server ignores them
-    before-recovery-1/       a copy that `quorum.cli.recover` has made; the same
+    damaged-1/               files that `quorum replace` has set aside; the server ignores them
+    before-recovery-1/       a copy that `quorum recover` has made; the same
 
 Recovery reads everything before it changes anything, and can be interrupted and repeated. It then
 continues the last segment, so restarts need no space. A new segment begins when the last one is
@@ -157,7 +157,7 @@ class JournalFiles:
             raise StorageError(
                 f"{directory} is in use by another process (or storage). It was not touched. A "
                 "directory belongs to one server, so the workers of a web server cannot each open "
-                "it: run the server as a process of its own (`python -m quorum serve`), and use "
+                "it: run the server as a process of its own (`quorum serve`), and use "
                 "`quorum.connect` in the workers. Otherwise stop the other process"
             ) from None
         try:
@@ -481,7 +481,7 @@ def _warn_members_ignored(server: NodeId, given: Members, stored: Members) -> No
         WARNING,
         "members_ignored",
         "%(server)s ignores the bootstrap members %(given)s, because it has data. The members are "
-        "%(members)s; change them with `python -m quorum members`",
+        "%(members)s; change them with `quorum members`",
         server=server,
         given=", ".join(given.everyone),
         members=", ".join(stored.everyone),

@@ -11,12 +11,11 @@ from functools import partial
 from random import Random
 
 import trio
-from attrs import field
+from attrs import define, field, frozen
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.messages import Index, Members, SnapshotMark, Term
-from quorum.core.values import define, frozen
 from quorum.errors import StorageError
 from quorum.machine.state_machine import SnapshotData
 from quorum.storage import SPARE_SNAPSHOTS_MAX, first_mark, new_server_id

@@ -29,9 +29,7 @@ from collections.abc import Sequence
 from enum import Enum
 from itertools import pairwise
 
-from attrs import frozen
-
-from quorum.core.values import value
+from attrs import define, frozen
 
 RECORD_BYTES_MAX = 1 << 30
 """The largest body of one record, in bytes."""
@@ -50,7 +48,7 @@ FRAME_SIZE = HEADER_SIZE + TRAILER_SIZE
 """Bytes that header and trailer add to a body."""
 
 
-@value
+@define(unsafe_hash=True)
 class ChainEnd:
     """The end of a chain of records; the next record must continue from it."""
 

@@ -132,7 +132,7 @@ def corrupt(
     )
     error = CorruptJournal(
         f"{name} is damaged at byte {offset}: {what}. {lost}. Nothing was changed. Restore the "
-        f"file, or rejoin with an empty directory: python -m quorum replace {directory}"
+        f"file, or rejoin with an empty directory: quorum replace {directory}"
     )
     error.file, error.offset, error.what, error.intact = name, offset, what, intact
     return error

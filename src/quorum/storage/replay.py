@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from itertools import chain
 
-from attrs import field
+from attrs import define, field
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, Index, NodeId, ServerId, SnapshotMark, Term
-from quorum.core.payloads import join
-from quorum.core.values import define
 
 
 @define
@@ -111,7 +109,7 @@ class Replay:
             tuple(chain.from_iterable([run.terms for run in runs])),
             tuple(chain.from_iterable([run.stamps for run in runs])),
             b"".join([run.kinds for run in runs]),
-            join([run.payloads for run in runs]),
+            tuple(chain.from_iterable([run.payloads for run in runs])),
         )
         return Recovered(
             outline.term,

@@ -23,10 +23,9 @@ from typing import Any, NamedTuple, TypeAlias
 
 import trio
 
-from quorum.codec import read_version
 from quorum.core.effects import Apply, Restore, Snapshot
 from quorum.core.events import Applied, Recovered
-from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
+from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.session_requests import without_envelope

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorum.core.values import define
+from attrs import define
 
 
 @define

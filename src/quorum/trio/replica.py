@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, T
 from attrs import evolve
 from trio import current_time
 
-from quorum.config import Config
+from quorum.config import Config, tuned
 from quorum.core.messages import Index, NodeId
 from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped
 from quorum.machine.session_requests import HEADER_BYTES
@@ -52,7 +52,7 @@ RESULT_BYTES_MAX: Final = 8 << 20
 returned. Snapshots contain this number, too."""
 
 STAMP_INTERVAL: Final = 5.0
-"""The default of `Config.stamp_interval` in seconds, for objects that depend on cluster time."""
+"""The default of `Tuning.stamp_interval` in seconds, for objects that depend on cluster time."""
 
 TIMEOUTS_MAX: Final = 30
 """Election timeouts after which a call without success raises `Unavailable`, by default."""
@@ -321,8 +321,8 @@ async def open_replica(
         raise ConfigError(
             "an object with locks or leases cannot be `in_thread`; nothing was started"
         )
-    if machine.uses_moments and config.stamp_interval is None:
-        config = evolve(config, stamp_interval=STAMP_INTERVAL)
+    if machine.uses_moments and config.tuning.stamp_interval is None:
+        config = tuned(config, stamp_interval=STAMP_INTERVAL)
     async with (
         open_server(
             id,

@@ -17,10 +17,9 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
-from quorum.codec import VERSION_MAX
 from quorum.config import Config
 from quorum.core.effects import Announce, Role
-from quorum.core.messages import Index, Members, NodeId, SnapshotMark, Term, check_name
+from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ChangeRefused, ConfigError, DiskStalled, NotLeader, QuorumError
 from quorum.log import log_event

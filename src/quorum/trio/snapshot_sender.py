@@ -7,12 +7,11 @@ from contextlib import closing
 from logging import ERROR, WARNING
 
 import trio
-from attrs import evolve, field
+from attrs import define, evolve, field
 
 from quorum.core.effects import SendSnapshot
 from quorum.core.events import SnapshotSent
 from quorum.core.messages import InstallSnapshot, NodeId, SnapshotMark
-from quorum.core.values import define
 from quorum.errors import QuorumError, StorageError
 from quorum.log import log_event
 from quorum.net.link import Link

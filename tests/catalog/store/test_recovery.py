@@ -1,4 +1,4 @@
-"""The store of a cluster that `quorum.cli.recover` has made from one survivor."""
+"""The store of a cluster that `quorum recover` has made from one survivor."""
 
 from __future__ import annotations
 

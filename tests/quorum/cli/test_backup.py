@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, suppress
 from decimal import Decimal, localcontext
-from functools import partial
 
 import pytest
 import trio
@@ -12,11 +11,11 @@ from attrs import define, field
 
 import quorum
 from benchmarks.cluster import free_ports
-from quorum import Members, MemoryStorage
+from quorum import Members, MemoryStorage, backup
 from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
-from quorum.cli import backup
-from quorum.cli.recover import recover
+from quorum.cli.app import main
 from quorum.core.extensions.lineage import succeeds
+from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
 
@@ -315,7 +314,7 @@ async def test_the_commands_save_and_restore_a_state_of_several_parts(tmp_path, 
     """A damaged backup and a directory with data are refused."""
     (port,), file, data = free_ports(1), tmp_path / "backup", tmp_path / "data"
     large = "x" * (5 * CHUNK_BYTES // 2)
-    run = partial(trio.to_thread.run_sync, backup.main)
+    run = lambda line: trio.to_thread.run_sync(main, ["backup", *line])
     async with serve(MemoryStorage(members=ALONE), port) as app:
         await parts(app)[1].do(Value.put, large)
         assert 0 == await run(["save", f"127.0.0.1:{port}", str(file)])

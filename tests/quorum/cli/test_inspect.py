@@ -1,4 +1,4 @@
-"""quorum.cli.inspect: what is in a data directory."""
+"""`quorum inspect`: what is in a data directory."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorum.cli.inspect import main
+from quorum.cli.app import main
 from quorum.core.effects import Trim
 from quorum.core.messages import Members, SnapshotMark
 from quorum.storage.disk import RealDisk
@@ -43,7 +43,7 @@ def test_a_sound_directory_is_described(
     """Segments, snapshots, hard state and the log are printed, and nothing is changed."""
     before = content(directory)
 
-    assert main([str(directory), "--records"]) == 0
+    assert main(["inspect", str(directory), "--records"]) == 0
     printed = capsys.readouterr().out
     assert "journal-0000000001: " in printed
     assert "records 1 to 3" in printed
@@ -64,7 +64,7 @@ def test_damage_is_described(directory: Path, capsys: pytest.CaptureFixture[str]
     data[first.stop + 45] ^= 1
     path.write_bytes(bytes(data))
 
-    assert main([str(directory)]) == 1
+    assert main(["inspect", str(directory)]) == 1
     assert "damaged: journal-0000000001 is damaged at byte" in capsys.readouterr().out
 
 
@@ -76,7 +76,7 @@ def test_a_torn_write_is_no_damage(directory: Path, capsys: pytest.CaptureFixtur
     data[end : end + 10] = b"\x55" * 10
     path.write_bytes(bytes(data))
 
-    assert main([str(directory)]) == 0
+    assert main(["inspect", str(directory)]) == 0
     assert "a torn write of 10 bytes at the end" in capsys.readouterr().out
 
 
@@ -87,7 +87,7 @@ def test_damaged_openings_and_snapshots_are_described(
     for path in directory.iterdir():
         path.write_bytes(path.read_bytes()[:-1][:60])
 
-    assert main([str(directory)]) == 1
+    assert main(["inspect", str(directory)]) == 1
     printed = capsys.readouterr().out
     assert "journal-0000000001: 60 bytes, does not begin with a whole record" in printed
     assert "00000000000000000001: damaged: it has 60 bytes" in printed
@@ -99,7 +99,7 @@ def test_a_missing_snapshot_is_described(
     """A snapshot in force that is gone is damage."""
     (directory / "snapshot-00000000000000000002-00000000000000000001").unlink()
 
-    assert main([str(directory)]) == 1
+    assert main(["inspect", str(directory)]) == 1
     assert "which is in force, is missing" in capsys.readouterr().out
 
 
@@ -123,21 +123,21 @@ def test_a_server_that_tidies_up_meanwhile_is_no_damage(
             return super().read(path)
 
     monkeypatch.setattr("quorum.cli.inspect.RealDisk", Busy)
-    assert main([str(directory)]) == 0
+    assert main(["inspect", str(directory)]) == 0
 
 
 def test_an_unreadable_directory_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A directory that cannot be read gives a sentence, not a traceback."""
-    assert main([str(tmp_path / "nowhere")]) == 2
+    assert main(["inspect", str(tmp_path / "nowhere")]) == 2
     assert "cannot be read" in capsys.readouterr().out
 
 
 @pytest.mark.long
 def test_the_command_helps() -> None:
     """`--help` says what it is for."""
-    command = [sys.executable, "-m", "quorum.cli.inspect", "--help"]
+    command = [sys.executable, "-m", "quorum", "inspect", "--help"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
 
     assert "Changes nothing" in done.stdout

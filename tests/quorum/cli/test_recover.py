@@ -1,4 +1,4 @@
-"""quorum.cli.recover: the directory of a survivor before and after."""
+"""`quorum recover`: the directory of a survivor before and after."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorum.cli.inspect import main as inspect
-from quorum.cli.recover import main
+from quorum.cli.app import main
 from quorum.core.effects import Trim
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.storage.disk import RealDisk
@@ -48,7 +47,7 @@ def test_nothing_is_changed_without_yes(
     """The dry run says what is kept, what is lost, and who must never come back."""
     before = content(directory)
 
-    assert main([str(directory), "--members", "n1"]) == 0
+    assert main(["recover", str(directory), "--members", "n1"]) == 0
     printed = capsys.readouterr().out
     assert "server 'n1' of cluster 'blue': term 3, last entry 4 of term 2" in printed
     assert "configuration in force, of entry 0: voters n1 at h1:1, n2 at h2:2, n3" in printed
@@ -66,7 +65,7 @@ def test_the_new_configuration_is_the_last_entry(
     """The log is kept, the term leaps, and there is a copy inside the directory."""
     before = content(directory)
 
-    assert main([str(directory), "--members", "n1=here:7,n9=there:8", "--yes"]) == 0
+    assert main(["recover", str(directory), "--members", "n1=here:7,n9=there:8", "--yes"]) == 0
     assert before == content(directory / "before-recovery-1")
     assert [directory] == list(directory.parent.iterdir())
     files = open_files(directory)
@@ -78,7 +77,7 @@ def test_the_new_configuration_is_the_last_entry(
     assert (5, 3 + TERM_LEAP, Kind.MEMBERS) == (last.index, last.term, last.kind)
     members = Members(("n1", "n9"), addresses=(("n1", "here:7"), ("n9", "there:8")))
     assert members == Members.from_bytes(last.payload)
-    assert inspect([str(directory)]) == 0
+    assert main(["inspect", str(directory)]) == 0
 
 
 def test_a_log_that_is_all_snapshot_is_recovered(tmp_path: Path) -> None:
@@ -95,9 +94,9 @@ def test_a_log_that_is_all_snapshot_is_recovered(tmp_path: Path) -> None:
     sound = snapshot.read_bytes()
 
     snapshot.write_bytes(sound[:-1] + b"?")
-    assert main([str(place), "--members", "n1", "--yes"]) == 1
+    assert main(["recover", str(place), "--members", "n1", "--yes"]) == 1
     snapshot.write_bytes(sound)
-    assert main([str(place), "--members", "n1", "--yes"]) == 0
+    assert main(["recover", str(place), "--members", "n1", "--yes"]) == 0
     files = open_files(place)
     found, _ = files.load()
     files.close()
@@ -115,7 +114,7 @@ def test_the_newest_configuration_in_the_log_is_printed(
     files.persist([write(run, term=3)])
     files.close()
 
-    assert main([str(directory), "--members", "n1"]) == 0
+    assert main(["recover", str(directory), "--members", "n1"]) == 0
     printed = capsys.readouterr().out
     assert "of entry 5: voters n1, n4; a change under way from n1, n2, n3; learners n5\n" in printed
     assert "old disks: n2, n3, n4, n5." in printed
@@ -127,7 +126,7 @@ def test_a_directory_in_use_is_refused(directory: Path, capsys: pytest.CaptureFi
     files.load()
     before = content(directory)
     for options in ([], ["--yes"]):
-        assert main([str(directory), "--members", "n1", *options]) == 1
+        assert main(["recover", str(directory), "--members", "n1", *options]) == 1
         assert "a server runs on" in capsys.readouterr().out
     assert before == content(directory)
     files.close()
@@ -138,14 +137,14 @@ def test_members_without_the_survivor_are_refused(
 ) -> None:
     """Only the survivor has the data."""
     before = content(directory)
-    assert main([str(directory), "--members", "n4,n5", "--yes"]) == 1
+    assert main(["recover", str(directory), "--members", "n4,n5", "--yes"]) == 1
     assert "belongs to 'n1'" in capsys.readouterr().out
     assert before == content(directory)
 
 
 def test_an_older_copy_is_not_overwritten(directory: Path) -> None:
     """Each recovery has a copy of its own, and `--copy-to` needs a new folder."""
-    recover = [str(directory), "--members", "n1", "--yes"]
+    recover = ["recover", str(directory), "--members", "n1", "--yes"]
     first = content(directory)
     assert main(recover) == 0
     second = content(directory)
@@ -157,7 +156,7 @@ def test_an_older_copy_is_not_overwritten(directory: Path) -> None:
 
 def test_an_incomplete_copy_is_discarded(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a full disk nothing has changed, and the copy can go to another place."""
-    recover = [str(directory), "--members", "n1", "--yes"]
+    recover = ["recover", str(directory), "--members", "n1", "--yes"]
     before, elsewhere = content(directory), directory.with_name("copy")
 
     def copy_some(source: Path, target: Path) -> None:
@@ -176,7 +175,7 @@ def test_a_first_index_within_the_log_is_refused(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Indexes would be used twice, as after a recovery with a clock that is far behind."""
-    assert main([str(directory), "--members", "n1", "--yes", "--first-index", "5"]) == 1
+    assert main(["recover", str(directory), "--members", "n1", "--yes", "--first-index", "5"]) == 1
     assert "correct this machine's clock" in capsys.readouterr().out
 
 
@@ -187,7 +186,7 @@ def test_damage_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) 
     data[10] ^= 1
     path.write_bytes(data)
     before = content(directory)
-    assert main([str(directory), "--members", "n1", "--yes"]) == 1
+    assert main(["recover", str(directory), "--members", "n1", "--yes"]) == 1
     assert "is damaged" in capsys.readouterr().out
     assert before == content(directory)
 
@@ -197,7 +196,7 @@ def test_a_directory_without_a_journal_is_refused(
 ) -> None:
     """An empty directory stays empty, a missing one missing."""
     for place in (tmp_path, tmp_path / "missing"):
-        assert main([str(place), "--members", "n1", "--yes"]) == 1
+        assert main(["recover", str(place), "--members", "n1", "--yes"]) == 1
         assert "refused: " in capsys.readouterr().out
     assert [] == list(tmp_path.iterdir())
 
@@ -208,5 +207,5 @@ def test_invalid_members_are_a_usage_error(
 ) -> None:
     """The error comes before the directory is read."""
     with pytest.raises(SystemExit, match="2"):
-        main([str(directory), "--members", members])
+        main(["recover", str(directory), "--members", members])
     assert "--members" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""quorum.cli.recover on a cluster that has lost two of its three disks."""
+"""`quorum recover` on a cluster that has lost two of its three disks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import shutil
 import trio
 
 from quorum import JournalStorage, Members
-from quorum.cli.recover import main
+from quorum.cli.app import main
 
 
 async def test_one_of_three_goes_on_and_is_joined_by_new_servers(real_cluster, tmp_path):
@@ -32,7 +32,7 @@ async def test_one_of_three_goes_on_and_is_joined_by_new_servers(real_cluster, t
             if name != survivor:
                 shutil.rmtree(tmp_path / name)
 
-        assert main([str(tmp_path / survivor), "--members", survivor, "--yes"]) == 0
+        assert main(["recover", str(tmp_path / survivor), "--members", survivor, "--yes"]) == 0
         await cluster.start(survivor)
         leader = await cluster.leader()
         assert expected == cluster.machines[survivor].commands

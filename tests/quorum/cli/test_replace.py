@@ -1,4 +1,4 @@
-"""quorum.cli.replace: a damaged server's directory is set aside."""
+"""`quorum replace`: a damaged server's directory is set aside."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from quorum.cli.replace import main
+from quorum.cli.app import main
 from quorum.core.effects import Trim
 from quorum.core.messages import SnapshotMark
 from quorum.errors import CorruptJournal
@@ -70,7 +70,7 @@ def test_the_error_names_the_place_the_damage_and_the_remedy(directory: Path) ->
     assert 1 < error.intact < 9
     assert f"{error.file} is damaged at byte {error.offset}: {error.what}." in str(error)
     assert f"Entries up to {error.intact} can be read" in str(error)
-    assert f"python -m quorum replace {directory}" in str(error)
+    assert f"quorum replace {directory}" in str(error)
 
 
 def test_nothing_is_changed_without_yes(
@@ -79,7 +79,7 @@ def test_nothing_is_changed_without_yes(
     """The dry run says what is wrong, what is lost and what to do."""
     flip(journals(directory)[-2])
     before = content(directory)
-    assert main([str(directory)]) == 0
+    assert main(["replace", str(directory)]) == 0
     printed = capsys.readouterr().out
     assert "Server 'n1' of cluster 'blue'." in printed
     assert "is damaged at byte" in printed
@@ -104,12 +104,12 @@ def test_the_directory_is_set_aside(
         case _:
             journals(directory)[1].unlink()
     before = content(directory)
-    assert main([str(directory), "--yes"]) == 0
+    assert main(["replace", str(directory), "--yes"]) == 0
     assert "Done: " in capsys.readouterr().out
     assert before == content(directory / "damaged-1")
     assert {} == content(directory)
     assert [directory] == list(directory.parent.iterdir())
-    assert main([str(directory), "--yes"]) == 1
+    assert main(["replace", str(directory), "--yes"]) == 1
     assert "has no journal" in capsys.readouterr().out
     files = open_files(directory)
     assert 0 == files.load()[0].entries.last
@@ -121,7 +121,7 @@ def test_a_sound_directory_is_left_alone(
 ) -> None:
     """A mistyped command must not discard an intact directory."""
     before = content(directory)
-    assert main([str(directory), "--yes"]) == 1
+    assert main(["replace", str(directory), "--yes"]) == 1
     assert "nothing is wrong" in capsys.readouterr().out
     assert before == content(directory)
 
@@ -132,11 +132,11 @@ def test_a_directory_in_use_and_older_damage_are_left_alone(
     """The running server, and the older damage, are left as they are."""
     files = open_files(directory)
     files.load()
-    assert main([str(directory), "--yes"]) == 1
+    assert main(["replace", str(directory), "--yes"]) == 1
     assert "a server runs on" in capsys.readouterr().out
     files.close()
     flip(journals(directory)[0], 10)
     (directory / "damaged-1").mkdir()
     before = content(directory)
-    assert main([str(directory), "--yes"]) == 0
+    assert main(["replace", str(directory), "--yes"]) == 0
     assert before == content(directory / "damaged-2")

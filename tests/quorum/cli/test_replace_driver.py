@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from quorum import CorruptJournal, JournalStorage, Members
-from quorum.cli.replace import main
+from quorum.cli.app import main
 
 
 async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tmp_path):
@@ -37,10 +37,10 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
         segment.write_bytes(data)
         before = segment.read_bytes()
 
-        with pytest.raises(CorruptJournal, match=r"python -m quorum\.replace"):
+        with pytest.raises(CorruptJournal, match=r"quorum replace"):
             await storage("ann").load()
         assert before == segment.read_bytes()
-        assert main([str(tmp_path / "ann"), "--yes"]) == 0
+        assert main(["replace", str(tmp_path / "ann"), "--yes"]) == 0
         await cluster.start("dan")
         with pytest.raises(ValueError, match="nothing was changed"):
             await leader.replace_member("dan", "ann")

@@ -1,18 +1,20 @@
-"""`python -m quorum serve`, and the tools beside it."""
+"""`quorum serve`, and the tools beside it."""
 
 import signal
 import subprocess
 import sys
+import sysconfig
 import time
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import httpx
 import pytest
 
 from benchmarks.cluster import free_ports
 from quorum import blocking
-from quorum.__main__ import COMMANDS, main
 from quorum.batteries import Counter
+from quorum.cli.app import COMMANDS, main
 from tests.quorum.net.test_tls import Issuer
 
 SERVE = ("serve", "quorum.batteries:Counter")
@@ -125,3 +127,14 @@ def test_each_tool_is_a_subcommand(command, capsys):
     with pytest.raises(SystemExit, match="0"):
         main([command, "--help"])
     assert f"usage: python -m quorum {command}" in capsys.readouterr().out
+
+
+@pytest.mark.long
+def test_the_installed_command_finds_a_module_in_the_working_directory(tmp_path):
+    """Unlike `python -m`, an installed script does not have that directory on its path."""
+    (tmp_path / "shop.py").write_text("from quorum.batteries import Counter as Shop")
+    line = [Path(sysconfig.get_path("scripts"), "quorum"), "serve", "shop:Shop"]
+
+    done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert (1, "error: --data-dir is missing\n") == (done.returncode, done.stderr)

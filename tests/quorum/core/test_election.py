@@ -7,7 +7,7 @@ import random
 import pytest
 from attrs import evolve
 
-from quorum.config import Config
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Announce, Persist, Role, Send
 from quorum.core.events import MembersProposed, PeerStopped, Persisted, Received, Recovered
 from quorum.core.messages import (
@@ -29,7 +29,7 @@ ABC = Members(voters=("a", "b", "c"))
 def make(name: str = "a", *, term: int = 0, vote: str | None = None, entries=None, **settings):
     """A lone core of a three-server cluster."""
     recovered = Recovered(term, vote, SnapshotMark(members=ABC), entries or Entries(1))
-    return Raft(name, recovered, Config(**settings), now=0.0, random=random.Random(name))
+    return Raft(name, recovered, tuned(Config(), **settings), now=0.0, random=random.Random(name))
 
 
 def sends(effects):
@@ -222,7 +222,7 @@ def test_duplicate_and_late_votes_elect_no_leader():
 def test_a_candidate_counts_its_own_vote_only_when_it_is_durable():
     """With two of five votes from peers, the candidate wins only after its own write."""
     five = Recovered(mark=SnapshotMark(members=Members(voters=tuple("abcde"))))
-    config = Config(pre_vote=False)
+    config = Config(tuning=Tuning(pre_vote=False))
     candidate = Raft("a", five, config, now=0.0, random=random.Random(1))
     now = candidate.deadline
     (write,) = persists(candidate.step([], now=now))

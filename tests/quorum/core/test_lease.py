@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Answer, Persist, Refuse, Send
 from quorum.core.events import ReadRequested, Received, Recovered, TransferRequested
 from quorum.core.messages import Members, RequestVote, SnapshotMark, TimeoutNow, VoteReply
@@ -118,7 +118,7 @@ def test_a_leader_that_lost_its_lease_does_not_answer_wrongly(make_group):
 def test_leases_need_check_quorum():
     """Without it voters make no promise."""
     with pytest.raises(ConfigError):
-        Config(lease_drift=0.1, check_quorum=False)
+        Config(lease_drift=0.1, tuning=Tuning(check_quorum=False))
     with pytest.raises(ConfigError):
         Config(lease_drift=-0.1)
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Admit, Answer, Refusal, Refuse, Role
 from quorum.core.events import MembersProposed, Proposed, Recovered, TransferRequested
 from quorum.core.messages import Members, SnapshotMark, TimeoutNow
@@ -346,7 +346,7 @@ def test_a_leader_may_make_itself_a_joining_learner(make_group):
 
 def test_a_joining_learner_that_fell_silent_is_not_promoted(make_group):
     """It had caught up; but a voter that is down makes a majority harder to find."""
-    group = make_group(config=Config(check_quorum=False))
+    group = make_group(config=Config(tuning=Tuning(check_quorum=False)))
     group.elect("a")
     join(group, "d")
     members = Members(voters=("a", "b", "c"), learners=("d",), joining=("d",))

@@ -9,9 +9,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from attrs import evolve
 
-from quorum.config import Config
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Admit, Announce, Answer, Apply, Persist, Refusal, Refuse, Role, Send
 from quorum.core.events import Applied, Persisted, Proposed, ReadRequested, Received, Recovered
 from quorum.core.messages import (
@@ -27,7 +26,7 @@ from quorum.core.messages import (
 from quorum.core.raft import Raft
 
 ABC = Members(voters=("a", "b", "c"))
-PLAIN = Config(pre_vote=False, check_quorum=False, commit_delay=0.0)
+PLAIN = Config(commit_delay=0.0, tuning=Tuning(pre_vote=False, check_quorum=False))
 
 
 def log(*terms, first=1):
@@ -545,7 +544,7 @@ def test_a_candidate_asks_before_it_increments_its_term():
     "a candidate only increments its term if it first learns from a majority of the cluster
     that they would be willing to grant the candidate their votes".
     """
-    server = Server(term=4, config=evolve(PLAIN, pre_vote=True, check_quorum=True))
+    server = Server(term=4, config=tuned(PLAIN, pre_vote=True, check_quorum=True))
 
     effects = server.time_out()
 
@@ -562,7 +561,7 @@ def test_a_follower_with_a_leader_ignores_candidates():
     "if a server receives a RequestVote RPC within the minimum election timeout of hearing from
     a current leader, it does not update its term or grant its vote".
     """
-    server = Server(term=1, config=evolve(PLAIN, pre_vote=True, check_quorum=True))
+    server = Server(term=1, config=tuned(PLAIN, pre_vote=True, check_quorum=True))
     server.receive("b", append(1, (0, 0), Entries(1)))
 
     assert server.receive("c", RequestVote(9, 5, 5)) == []

@@ -10,11 +10,10 @@ import random
 
 import hypothesis.strategies as st
 import pytest
-from attrs import evolve
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorum.config import Config
+from quorum.config import Config, tuned
 from quorum.core.effects import Apply, Persist, Restore, Send, Snapshot, Trim
 from quorum.core.events import (
     Applied,
@@ -196,7 +195,7 @@ class PlainCluster(Cluster):
 
     def __init__(self):
         super().__init__()
-        self.config = evolve(CONFIG, pre_vote=False, check_quorum=False)
+        self.config = tuned(CONFIG, pre_vote=False, check_quorum=False)
         for name in NAMES:
             self.start(name)
 

@@ -8,7 +8,7 @@ import hypothesis.strategies as st
 import pytest
 from hypothesis import given, settings
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Admit, Apply, Persist, Refusal, Refuse, Role, Send
 from quorum.core.events import Persisted, Proposed, Received, Recovered
 from quorum.core.messages import AppendEntries, AppendReply, Entries, Kind, Members, SnapshotMark
@@ -195,7 +195,7 @@ def test_proposals_at_a_follower_are_refused_with_the_leaders_name(make_group):
 
 def test_a_leader_without_a_majority_refuses_once_its_limit_is_reached(make_group):
     """Memory stays bounded: `uncommitted_bytes_max`."""
-    config = Config(uncommitted_bytes_max=1000, command_bytes_max=600)
+    config = Config(command_bytes_max=600, tuning=Tuning(uncommitted_bytes_max=1000))
     group = make_group(config=config)
     group.elect("a")
     group.step("a", Proposed(1, (b"x" * 600,)), Proposed(2, (b"x" * 600,)))
@@ -210,7 +210,7 @@ def test_a_leader_without_a_majority_refuses_once_its_limit_is_reached(make_grou
 
 def test_the_window_limits_the_messages_in_flight(make_group):
     """The leader waits after `inflight_max` messages of `entries_max` entries."""
-    group = make_group(config=Config(inflight_max=2, entries_max=3))
+    group = make_group(config=Config(tuning=Tuning(inflight_max=2, entries_max=3)))
     group.elect("a")
 
     effects = group.nodes["a"].step([Proposed(1, (b"x",) * 20)], now=group.now)
@@ -302,7 +302,7 @@ def test_a_divergence_of_many_terms_heals_in_as_many_round_trips():
     leading = Raft(
         "a",
         Recovered(60, None, two, theirs),
-        Config(pre_vote=False, entries_max=10_000),
+        Config(tuning=Tuning(pre_vote=False, entries_max=10_000)),
         now=0.0,
         random=random.Random(2),
     )
@@ -402,7 +402,7 @@ def test_an_answer_for_entries_that_were_never_sent_is_ignored(make_group):
 
 def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
     """This holds even if the follower has an old leader's entry at the lost entry's index."""
-    config = Config(inflight_max=1, snapshot_entries=3, tail_entries=0)
+    config = Config(snapshot_entries=3, tail_entries=0, tuning=Tuning(inflight_max=1))
     group = make_group(config=config)
     group.elect("a")
     group.pass_time(1.0)

@@ -7,7 +7,7 @@ import random
 import pytest
 from attrs import evolve
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Apply, Persist, Report, Restore, Role, SendSnapshot, Snapshot, Trim
 from quorum.core.events import (
     Applied,
@@ -93,7 +93,9 @@ def test_a_follower_that_is_too_far_behind_gets_a_snapshot_and_then_entries(make
 
 def test_servers_take_their_snapshots_in_turns(make_group):
     """A snapshot of a large state is work, so in each interval every server has its own index."""
-    group = make_group(config=Config(snapshot_entries=30, tail_entries=0, thrifty_after=1000))
+    group = make_group(
+        config=Config(snapshot_entries=30, tail_entries=0, tuning=Tuning(thrifty_after=1000))
+    )
     group.elect("a")
 
     fill(group, "a", 100)
@@ -386,7 +388,9 @@ def test_servers_take_snapshots_of_large_entries_at_different_times(make_group):
 
 def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_group):
     """Its acknowledgements were late, so the leader began a transfer, which never ends here."""
-    group = make_group(config=Config(snapshot_entries=1000, tail_entries=5, thrifty_after=1000))
+    group = make_group(
+        config=Config(snapshot_entries=1000, tail_entries=5, tuning=Tuning(thrifty_after=1000))
+    )
     group.elect("a")
     group.settle()
     leader, late = group.nodes["a"]._state, []

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from attrs import define, evolve, field
+from attrs import define, field
 
-from quorum.config import Config
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import (
     Admit,
     Announce,
@@ -135,8 +135,8 @@ class Script:
 
     def on_set(self, setting: str, value: str) -> None:
         """Change a setting; before servers are added."""
-        kind = type(getattr(Config(), setting))
-        self.group.config = evolve(
+        kind = type(getattr(Tuning() if hasattr(Tuning, setting) else Config(), setting))
+        self.group.config = tuned(
             self.group.config, **{setting: value == "yes" if kind is bool else kind(value)}
         )
 

@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum import CommandMachine, ConfigError, Entries, Entry, Failed, Kind, WithoutResult
+from quorum import CommandMachine, ConfigError, Entries, Failed, WithoutResult
+from quorum.core import Entry, Kind
 from quorum.machine.session_requests import (
     MAGIC,
     close_request,

@@ -24,6 +24,7 @@ from quorum import (
     WrongCluster,
     open_server,
 )
+from quorum.config import tuned
 from quorum.core.effects import Send
 from quorum.core.messages import (
     AppendEntries,
@@ -646,7 +647,7 @@ def test_settings_that_cannot_work_are_refused():
     for rate in (0, 1023, float("nan"), float("inf")):
         with pytest.raises(ConfigError, match="snapshot_rate"):
             TcpLinks("ann", "test", listen=("127.0.0.1", 0), snapshot_rate=rate)
-    huge = evolve(Config(), command_bytes_max=1 << 30, uncommitted_bytes_max=1 << 30)
+    huge = tuned(Config(), command_bytes_max=1 << 30, uncommitted_bytes_max=1 << 30)
     with pytest.raises(ConfigError, match="within a frame"):
         TcpLinks("ann", "test", listen=("127.0.0.1", 0), config=huge)
 

@@ -9,10 +9,11 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum.codec import COMMANDS_MAX, MEMBERS_BYTES_MAX
-from quorum.config import Config
+from quorum.codec import COMMANDS_MAX
+from quorum.config import Config, Tuning
 from quorum.core.effects import Refusal
 from quorum.core.messages import (
+    MEMBERS_BYTES_MAX,
     NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
@@ -331,7 +332,9 @@ def test_arbitrary_chunks_raise_protocol_error_only(data: bytes) -> None:
 
 def test_the_frame_limit_covers_what_the_settings_allow() -> None:
     """The largest message that a server sends fits in the limit of its peers."""
-    config = Config(entries_max=4, message_bytes_max=1 << 20, command_bytes_max=2 << 20)
+    config = Config(
+        command_bytes_max=2 << 20, tuning=Tuning(entries_max=4, message_bytes_max=1 << 20)
+    )
     entries = Entries(1, (1, 2, 3, 4), (5, 6, 7, 8), bytes(4), (bytes(2 << 20), b"", b"", b""))
 
     passed_on = Forward(4, 1, (*[b""] * (COMMANDS_MAX - 1), bytes(2 << 20)))
@@ -339,7 +342,7 @@ def test_the_frame_limit_covers_what_the_settings_allow() -> None:
     for message in (AppendEntries(4, 0, 0, 0, 0, entries), passed_on):
         assert len(encode(message)) <= frame_bytes_max(config)
     assert frame_bytes_max(Config()) < 10 << 20
-    assert frame_bytes_max(Config(entries_max=1 << 30)) == FRAME_BYTES_MAX
+    assert frame_bytes_max(Config(tuning=Tuning(entries_max=1 << 30))) == FRAME_BYTES_MAX
 
 
 @pytest.mark.parametrize(

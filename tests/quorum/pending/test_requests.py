@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import wait_all_tasks_blocked
 
 from quorum import Config, Entries, Indeterminate, Members, NotLeader, Stopped, Superseded
+from quorum.config import tuned
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.events import MembersProposed, Proposed, ReadRequested, TransferRequested
 from quorum.core.messages import Kind
@@ -90,7 +90,7 @@ def test_changes_and_transfers_go_alone(pending):
 
 def test_groups_are_bounded_in_entries_and_bytes():
     """A group is admitted or refused whole, so it does not grow without limit."""
-    pending = PendingTasks(evolve(Config(), entries_max=3, message_bytes_max=10))
+    pending = PendingTasks(tuned(Config(), entries_max=3, message_bytes_max=10))
     for command in (b"a", b"b", b"c", b"d", b"e" * 10, b"f"):
         pending.propose(command)
     pending.propose_many([b"g"] * 5)

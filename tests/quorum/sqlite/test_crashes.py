@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from quorum import JournalStorage, Members, MemoryNetwork, open_replica
-from quorum.cli.recover import recover
+from quorum.recover import recover
 from tests.quorum.sqlite.shop import Shop, ShopWithPrices
 from tests.quorum.sqlite.traced import ITEMS, STRACE, Image, Replay
 

@@ -24,8 +24,9 @@ from quorum import (
     connect,
     open_replica,
 )
-from quorum.cli.backup import restore
-from quorum.cli.recover import copy_files, recover
+from quorum.backup import restore
+from quorum.cli.recover import copy_files
+from quorum.recover import recover
 from quorum.trio.machine_host import READERS_MAX
 from tests.quorum.sqlite.shop import NAMES, Shop, ShopWithPrices, change_file, start_cluster, until
 

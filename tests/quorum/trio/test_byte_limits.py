@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 import trio
-from attrs import evolve
 
 import quorum
 from quorum import CommandMachine, Overloaded, Sessions
 from quorum.batteries import Value
+from quorum.config import tuned
 from quorum.machine import sessions
 from quorum.machine.session_requests import close_request, command_request, open_request
 from quorum.machine.state_machine import WithoutResult, snapshot_bytes
@@ -24,12 +24,12 @@ from tests.quorum.trio.test_client import App, Servers
 
 async def test_pending_commands_are_limited(autojump_clock, cluster):
     """A follower holds the commands that it has forwarded until the leader answers."""
-    cluster.config = evolve(cluster.config, forward=True, pending_bytes_max=2500)
+    cluster.config = tuned(cluster.config, forward=True, pending_bytes_max=2500)
     await cluster.start()
     follower = cluster.followers(await cluster.leader())[0]
     for _ in range(2):
         waiters = [follower.submit(bytes(1000)) for _ in range(3)]
-        with pytest.raises(Overloaded, match="pending_bytes_max"):
+        with pytest.raises(Overloaded, match="bytes wait for the leader"):
             follower.submit(b"x")
         await waiters[-1].wait()
 

@@ -13,7 +13,7 @@ import quorum
 from benchmarks.cluster import free_ports
 from quorum import aio, blocking, command
 from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
-from quorum.cli import members
+from quorum.cli.app import main
 from quorum.net import client_port
 from quorum.net.framing import frame
 from quorum.objects.commands import encode
@@ -243,7 +243,7 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
     await servers.start("d", join=True)
 
     async def run(through, *arguments):
-        return await trio.to_thread.run_sync(members.main, [servers.at[through], *arguments])
+        return await trio.to_thread.run_sync(main, ["members", servers.at[through], *arguments])
 
     assert await run("a", "transfer", "b") == 0
     assert await run("c", "replace", "c", "d", servers.at["d"]) == 0

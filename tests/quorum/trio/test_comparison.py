@@ -25,6 +25,7 @@ from quorum import (
     open_replica,
 )
 from quorum.batteries import LeaseLost, Leases, Lock, hold
+from quorum.config import tuned
 from quorum.health import check
 from quorum.machine.environment import describe_environment
 from quorum.objects.replicated_object import INLINE_VALUES_MAX
@@ -162,7 +163,9 @@ class DefaultCluster(Cluster[Any]):
 async def running(machine=Ledger, names="abc", **settings):
     """Yield a cluster, its leader's name, and the other names."""
     async with trio.open_nursery() as nursery:
-        cluster = DefaultCluster(nursery, machine, Members(voters=names), Config(**settings))
+        cluster = DefaultCluster(
+            nursery, machine, Members(voters=names), tuned(Config(), **settings)
+        )
         await cluster.start()
         leader = (await cluster.leader()).id
         yield cluster, leader, [name for name in names if name != leader]

@@ -69,7 +69,7 @@ async def test_the_loss_of_most_disks_is_named_with_its_remedy(cluster, autojump
     assert diagnosis in check(leader.statistics()).why
     assert diagnosis in caplog.text
     for server in cluster.servers.values():
-        assert "python -m quorum recover" in check(server.statistics()).why
+        assert "quorum recover" in check(server.statistics()).why
 
 
 async def test_the_first_server_waits_for_its_cluster_behind_a_partition(cluster, autojump_clock):

@@ -29,6 +29,7 @@ from quorum import (
     Superseded,
     open_server,
 )
+from quorum.config import tuned
 from quorum.core.effects import Announce
 from quorum.core.events import Recovered
 from quorum.core.messages import AppendEntries
@@ -246,29 +247,29 @@ async def test_a_proposal_cancelled_at_once_affects_no_other(autojump_clock, clu
 
 async def test_too_many_waiting_callers_are_refused(autojump_clock, cluster):
     """`pending_max` bounds the memory of a server whose majority is gone."""
-    cluster.config = evolve(cluster.config, pending_max=2)
+    cluster.config = tuned(cluster.config, pending_max=2)
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)
     async with trio.open_nursery() as nursery:
         for _ in range(2):
             await in_background(nursery, leader.propose, b"x")
-        with pytest.raises(Overloaded, match="pending_max"):
+        with pytest.raises(Overloaded, match="requests wait for an answer here"):
             await leader.propose(b"y")
-        with pytest.raises(Overloaded, match="pending_max"):
+        with pytest.raises(Overloaded, match="requests wait for an answer here"):
             await leader.read_barrier()
         nursery.cancel_scope.cancel()
 
 
 async def test_too_many_uncommitted_bytes_are_refused(autojump_clock, cluster):
     """`uncommitted_bytes_max` bounds the log of a leader whose majority is gone."""
-    cluster.config = evolve(cluster.config, uncommitted_bytes_max=100, command_bytes_max=100)
+    cluster.config = tuned(cluster.config, uncommitted_bytes_max=100, command_bytes_max=100)
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)
     async with trio.open_nursery() as nursery:
         await in_background(nursery, leader.propose, b"x" * 100)
-        with pytest.raises(Overloaded, match="uncommitted_bytes_max"):
+        with pytest.raises(Overloaded, match="wait for a majority"):
             await leader.propose(b"y")
         nursery.cancel_scope.cancel()
 
@@ -880,7 +881,7 @@ async def test_requests_at_an_isolated_leader_end_even_if_it_does_not_step_down(
     autojump_clock, cluster
 ):
     """With `check_quorum` off it leads on without a majority."""
-    cluster.config = evolve(cluster.config, check_quorum=False)
+    cluster.config = tuned(cluster.config, check_quorum=False)
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)

@@ -16,7 +16,6 @@ from attrs import evolve
 from quorum import (
     CommandMachine,
     Config,
-    Entry,
     JournalStorage,
     Members,
     MemoryNetwork,
@@ -24,10 +23,11 @@ from quorum import (
     Sessions,
     SnapshotFailed,
     Stopped,
-    Storage,
     StorageError,
     open_server,
 )
+from quorum.core import Entry
+from quorum.storage import Storage
 from quorum.testing import FaultyDisk
 
 ALONE = Members(voters=("ann",))

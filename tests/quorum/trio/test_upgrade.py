@@ -10,7 +10,6 @@ from attrs import evolve
 from quorum import (
     ChangeRefused,
     CommandMachine,
-    Entry,
     MachineFailed,
     MachineTooOld,
     Members,
@@ -19,6 +18,7 @@ from quorum import (
     Sessions,
     open_server,
 )
+from quorum.core import Entry
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from typing import Any
 import trio
 
 from quorum import ChangeRefused, ClusterRecovered, ProposalError, SnapshotFailed, Stopped
+from quorum.backup import restore
 from quorum.batteries import Lock
-from quorum.cli.backup import restore
-from quorum.cli.recover import recover
+from quorum.recover import recover
 from quorum.testing.faulty_disk import FaultyDisk
 from tests.simulation.api.application import NEW, OLD, Release
 from tests.simulation.api.checks import require
@@ -292,7 +292,7 @@ async def change_leader_when_idle(world: World) -> None:
     await trio.sleep(random.uniform(10, 20))
     began, lost = trio.current_time(), 2 * world.config.heartbeat
     if random.random() < 0.3:
-        lost += 5.0  # the default of `Config.stamp_interval`
+        lost += 5.0  # the default of `Tuning.stamp_interval`
         for host in await stop_all(world):
             host.start()
     else:

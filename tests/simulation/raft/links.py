@@ -19,7 +19,7 @@ from random import Random
 
 from attrs import define, evolve, field, frozen
 
-from quorum.config import Config
+from quorum.config import Config, tuned
 from quorum.core.effects import Role
 from quorum.core.events import Proposed
 from quorum.core.messages import Members, NodeId, Term
@@ -54,7 +54,7 @@ WRITES = 2
 CONFIG = Config(heartbeat=0.25, election_timeout=1.0, disk_grace=1.0)
 """Its unit of time is the election timeout."""
 
-PLAIN = evolve(CONFIG, pre_vote=False, check_quorum=False)
+PLAIN = tuned(CONFIG, pre_vote=False, check_quorum=False)
 
 
 @frozen
@@ -93,7 +93,7 @@ def play(
         outcome = Outcome(situation, live, outage, elections, terms, scene.heal())
     except Violation as violation:
         return Outcome(situation, broken=str(violation))
-    protected = config.pre_vote and config.check_quorum
+    protected = config.tuning.pre_vote and config.tuning.check_quorum
     return evolve(outcome, broken=_broken(outcome)) if protected else outcome
 
 

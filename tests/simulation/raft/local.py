@@ -21,7 +21,7 @@ from typing import Any, TypeAlias
 import attrs
 from attrs import define, evolve, frozen
 
-from quorum.config import Config
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Answer, Apply, Persist, Role, Send
 from quorum.core.events import (
     Applied,
@@ -52,12 +52,12 @@ from quorum.core.state import State
 from tests.simulation.raft.world.invariants import Violation
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
-PLAIN = Config(pre_vote=False, check_quorum=False, entries_max=1, commit_delay=10**6)
+PLAIN = Config(commit_delay=10**6, tuning=Tuning(pre_vote=False, check_quorum=False, entries_max=1))
 """Plain Raft, which allows every history that PreVote and CheckQuorum allow, and more; one entry
 per message, so that logs can differ anywhere; and commits are announced by heartbeats only,
 which the search sends whenever it likes."""
 
-PROTECTED = evolve(PLAIN, pre_vote=True, check_quorum=True)
+PROTECTED = tuned(PLAIN, pre_vote=True, check_quorum=True)
 """The same with PreVote and CheckQuorum."""
 
 LEASED = evolve(PROTECTED, lease_drift=0.0)
@@ -182,7 +182,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
             peer.promise = float("-inf")
     state.fresh = (float("-inf"), 0)
     state.election_deadline = state.heartbeat_deadline = state.commit_notice = float("inf")
-    if not state.config.check_quorum:
+    if not state.config.tuning.check_quorum:
         state.heard = float("-inf")
     state.run = None
     state.quick_rounds, state.deferred_until = 0, 0.0
@@ -215,7 +215,7 @@ class Servers:
         self.members = Members(voters=founders)
         self._config = LEASED if leases else PROTECTED if protected else PLAIN
         if thrifty:
-            self._config = evolve(self._config, thrifty_after=1)
+            self._config = tuned(self._config, thrifty_after=1)
         self._leases, self._rounds = leases, rounds or leases
         self._chance = Steady()
         self._known: dict[Any, Local] = {}

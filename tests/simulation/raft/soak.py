@@ -18,6 +18,7 @@ from attrs import asdict, has
 from trio.testing import MockClock
 
 from quorum import CommandMachine, Config, JournalStorage, Members, QuorumError
+from quorum.config import Tuning
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.testing import FaultyDisk
 from quorum.testing.cluster import Cluster
@@ -26,12 +27,12 @@ from tests.simulation.raft.world.bounds import check_bounds
 from tests.simulation.raft.world.invariants import Violation
 
 MEMBERS = Members(voters=("a", "b", "c"))
-CONFIG = Config(snapshot_entries=50, tail_entries=5, pending_max=32, forward=True)
+CONFIG = Config(snapshot_entries=50, tail_entries=5, forward=True, tuning=Tuning(pending_max=32))
 DIRECTORY = Path("/data")
 SEGMENT_BYTES = 4096
 
 LIMITS = {
-    "items in a collection of the driver": CONFIG.pending_max,
+    "items in a collection of the driver": CONFIG.tuning.pending_max,
     "snapshot files": 1 + SPARE_SNAPSHOTS_MAX,
     "journal files": 6,
     "bytes on disk": 8 * SEGMENT_BYTES,

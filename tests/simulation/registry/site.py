@@ -17,6 +17,7 @@ import trio
 from attrs import define, field, frozen
 
 import quorum
+import quorum.storage
 import rumor
 from catalog import STANDARD, Feature, RunningNode
 from catalog.api import Catalog
@@ -139,7 +140,7 @@ class SimulatedDataDirectory(DataDirectory):
 
     disk: Disk
 
-    def open_storage(self) -> quorum.Storage:
+    def open_storage(self) -> quorum.storage.Storage:
         """See `DataDirectory.open_storage`."""
         return self.disk
 

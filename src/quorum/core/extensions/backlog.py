@@ -6,9 +6,10 @@ entries as if they were lost. The leader sends them again, or later a snapshot.
 
 from __future__ import annotations
 
+from attrs import define
+
 from quorum.core.log import Log
 from quorum.core.messages import Index
-from quorum.core.values import define
 
 ENTRY_BYTES = 64
 """Memory that an entry needs besides its payload."""

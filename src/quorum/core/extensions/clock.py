@@ -9,7 +9,7 @@ since its last entry, so there are three more sources:
 
 1. Each AppendEntries carries the leader's time, also a heartbeat.
 2. Each vote carries the voter's time, for a candidate that has restarted.
-3. With `Config.stamp_interval`, an idle leader appends no-op entries, for a restart of all servers.
+3. With `Tuning.stamp_interval`, an idle leader appends no-op entries, for a restart of all servers.
 
 Only a time of the term of the log's last entry is used. The leader of another term may not have had
 that entry, so its time may be ahead of the entry's stamp by more than has passed.
@@ -39,8 +39,8 @@ def start(state: State) -> None:
 
 
 def stamp_if_idle(state: State) -> None:
-    """Append a no-op entry if the leader has appended nothing for `Config.stamp_interval`."""
-    interval = state.config.stamp_interval
+    """Append a no-op entry if the leader has appended nothing for `Tuning.stamp_interval`."""
+    interval = state.config.tuning.stamp_interval
     if interval is None or state.founding or state.is_handing_over:
         return
     is_idle = state.commit == state.log.last_index

@@ -215,9 +215,7 @@ def update_server_ids(state: State) -> None:
     if not members.cluster_id or state.is_handing_over:
         return
     settled, ids = state.is_settled and not members.joint, dict(members.server_ids)
-    if (
-        settled or ids
-    ):  # its own disk is missing if it is being added, or after `quorum.cli.recover`
+    if settled or ids:  # its own disk is missing if it is being added, or after `quorum recover`
         ids.setdefault(state.id, state.identity.server_id)
     state.disks_changed = not ids
     for name, peer in state.peers.items():

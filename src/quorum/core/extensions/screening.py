@@ -8,9 +8,9 @@ to keep strangers out.
 
 from __future__ import annotations
 
-from quorum.codec import ENTRIES_MAX
 from quorum.core.extensions import identity
 from quorum.core.messages import (
+    ENTRIES_MAX,
     NUMBER_MAX,
     AppendEntries,
     Identity,

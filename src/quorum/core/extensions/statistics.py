@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from attrs import frozen
+
 from quorum.core.effects import Role
 from quorum.core.extensions import readiness
 from quorum.core.lease import lease_end
 from quorum.core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
 from quorum.core.state import Difference, State
-from quorum.core.values import frozen
 
 
 @frozen

@@ -30,7 +30,7 @@ def begin_round(state: State, *, to_all: bool) -> None:
     if is_quick:
         state.quick_rounds += 1
     else:  # one slow sync does not end a long series
-        state.quick_rounds = min(state.quick_rounds // 2, 2 * config.thrifty_after)
+        state.quick_rounds = min(state.quick_rounds // 2, 2 * config.tuning.thrifty_after)
     if to_all:
         state.deferred = ()
     elif state.deferred:
@@ -38,7 +38,7 @@ def begin_round(state: State, *, to_all: bool) -> None:
             state.deferred_until = now + DELAYS_MAX * config.commit_delay
         if now + config.commit_delay <= state.deferred_until:
             state.commit_notice = now + config.commit_delay
-    elif is_quick and state.quick_rounds >= config.thrifty_after:
+    elif is_quick and state.quick_rounds >= config.tuning.thrifty_after:
         state.deferred = _not_needed(state)
         if state.deferred:
             state.deferred_until = now + DELAYS_MAX * config.commit_delay

@@ -49,7 +49,7 @@ TASK_BYTES: Final = 8 << 10
 def accept_clients(
     server: Server | Facade[Any, Server], links: TcpLinks, machine: Replicated[Any] | None = None
 ) -> None:
-    """Let `quorum.connect` and `python -m quorum members` reach a server of `open_server`.
+    """Let `quorum.connect` and `quorum members` reach a server of `open_server`.
 
     The server may be one of `quorum.aio` or `quorum.blocking`, which have this function, too.
     `open_replica` calls this by itself. Without its `machine`, clients can only manage members.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Persist
 from quorum.core.events import PeerStopped, Received, Recovered
 from quorum.core.messages import AppendEntries, Entries, Members, SnapshotMark, TimeoutNow
@@ -63,7 +63,10 @@ def test_a_candidate_that_has_restarted_takes_the_time_from_its_voters(make_grou
 
 def test_an_idle_leader_writes_its_time_only_if_asked(make_group):
     """So a restart of all servers loses at most `stamp_interval`."""
-    silent, stamping = idle_group(make_group), make_group(config=Config(stamp_interval=5.0))
+    silent, stamping = (
+        idle_group(make_group),
+        make_group(config=Config(tuning=Tuning(stamp_interval=5.0))),
+    )
     stamping.elect("a")
     stamping.pass_time(30)
 

@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 from attrs import evolve
 
+from quorum.config import tuned
 from quorum.core.effects import Refusal, Refuse, Report, Role
 from quorum.core.events import MembersProposed, Received, SnapshotArrived
 from quorum.core.messages import AppendEntries, Identity, Members, NodeId, RequestVote
@@ -126,7 +127,7 @@ def test_an_empty_disk_replaces_the_lost_one_only_when_it_has_caught_up(group):
 def test_a_disk_that_is_needed_for_a_majority_stays_in_the_configuration(make_group):
     """One of two servers was started without its volume. With the volume the cluster goes on."""
     group, members = make_group(""), Members(voters=("a", "b"))
-    group.config = evolve(group.config, check_quorum=False)
+    group.config = tuned(group.config, check_quorum=False)
     for name in "ab":
         original = group.add(name, members, server_id=f"{name}1")
     group.elect("a")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Refusal, Refuse, Role
 from quorum.core.events import MembersProposed, Proposed, ReadRequested
 from quorum.core.messages import Members
@@ -94,7 +94,7 @@ def test_a_server_that_is_added_again_is_no_longer_removed(make_group):
 
 def test_a_leader_without_a_majority_refuses_reads_even_if_it_does_not_step_down(make_group):
     """With `check_quorum` off it stays leader; its readers must not wait for ever."""
-    group = make_group(config=Config(check_quorum=False))
+    group = make_group(config=Config(tuning=Tuning(check_quorum=False)))
     group.elect("a")
     group.pass_time(0.1)
     group.step("a", ReadRequested(80))

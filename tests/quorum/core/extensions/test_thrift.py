@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Answer, Send
 from quorum.core.events import ReadRequested
 from quorum.core.extensions.thrift import DELAYS_MAX
 from tests.simulation.raft.world import run
 
-CONFIG = Config(thrifty_after=3, forward=True)
+CONFIG = Config(forward=True, tuning=Tuning(thrifty_after=3))
 
 
 def write(group):

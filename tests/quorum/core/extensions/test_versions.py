@@ -7,11 +7,19 @@ import random
 import pytest
 from attrs import evolve
 
-from quorum.codec import VERSION_MAX, read_version
 from quorum.config import Config
 from quorum.core.effects import Admit, Apply, Refusal, Refuse, SendSnapshot
 from quorum.core.events import MembersProposed, Proposed, Recovered, UpgradeProposed
-from quorum.core.messages import AppendEntries, AppendReply, Entries, Kind, Members, SnapshotMark
+from quorum.core.messages import (
+    VERSION_MAX,
+    AppendEntries,
+    AppendReply,
+    Entries,
+    Kind,
+    Members,
+    SnapshotMark,
+    read_version,
+)
 from quorum.core.raft import Raft
 from quorum.errors import ProtocolError
 from quorum.net.wire import decode, encode

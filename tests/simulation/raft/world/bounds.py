@@ -32,12 +32,12 @@ LIMITS: dict[str, int | str] = {
     "held": HELD_MAX,
     "_writes": UNCOMMITTED_ENTRIES_MAX,
 }
-"""The most items in each collection: a number, or the name of a setting."""
+"""The most items in each collection: a number, or the name of a field of `Tuning`."""
 
 
 def check_bounds(core: Raft, servers: int) -> None:
     """Raise `Violation` if a core retains more than it may in a cluster of so many servers."""
-    state = core._state  # noqa: SLF001 - the observer sees everything
+    state = core._state
     check_collections(state, servers)
     _check_log(state)
 
@@ -49,7 +49,7 @@ def check_collections(state: State, servers: int) -> None:
         for name in _collections(kind):
             if size := len(getattr(part, name)):
                 limit = LIMITS.get(name, servers)
-                most = getattr(state.config, limit) if isinstance(limit, str) else limit
+                most = getattr(state.config.tuning, limit) if isinstance(limit, str) else limit
                 _check(state, name, size, most)
 
 

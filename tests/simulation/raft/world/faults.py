@@ -12,7 +12,7 @@ from random import Random
 
 from attrs import frozen
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 
 TIMED = (
     "crash",
@@ -106,21 +106,21 @@ def draw_config(random: Random) -> Config:
     return Config(
         heartbeat=heartbeat,
         election_timeout=election_timeout,
-        # Plain Raft must be as safe; only its liveness is poorer.
-        pre_vote=protections,
-        check_quorum=protections,
-        # Above the ratio of the fastest clock to the slowest that `Faults.drift` allows.
         lease_drift=random.choice((None, 0.25)) if protections else None,
         disk_grace=election_timeout * random.choice((1, 4)),
         forward=random.random() < 0.5,
         commit_delay=heartbeat * random.choice((0.0, 0.1, 1.0)),
-        thrifty_after=1 if heartbeat > 0.1 else 8,
-        entries_max=random.choice((1, 2, 8, 1024)),
-        message_bytes_max=random.choice((1, 64, 1 << 20)),
-        inflight_max=random.choice((1, 2, 16)),
         command_bytes_max=1 << 10,
-        uncommitted_bytes_max=random.choice((1 << 10, 64 << 20)),
         snapshot_entries=random.choice((3, 10, 40, 100_000)),
         tail_entries=random.choice((0, 2, 10)),
         catch_up_bytes_max=random.choice((500, 1 << 30)),
+        tuning=Tuning(
+            pre_vote=protections,
+            check_quorum=protections,
+            thrifty_after=1 if heartbeat > 0.1 else 8,
+            entries_max=random.choice((1, 2, 8, 1024)),
+            message_bytes_max=random.choice((1, 64, 1 << 20)),
+            inflight_max=random.choice((1, 2, 16)),
+            uncommitted_bytes_max=random.choice((1 << 10, 64 << 20)),
+        ),
     )

@@ -226,7 +226,7 @@ class Trial:
 
     def _settle(self) -> Iterator[None]:
         world = self.world
-        protected = world.config.pre_vote and world.config.check_quorum
+        protected = world.config.tuning.pre_vote and world.config.tuning.check_quorum
         changing = "members" in world.faults.timed
         whole = self.nemesis.freeze()
         if changing and not protected:

@@ -19,7 +19,6 @@ from typing import Any
 
 from attrs import evolve
 
-from quorum.codec import read_version
 from quorum.config import Config
 from quorum.core.effects import (
     Admit,
@@ -56,6 +55,7 @@ from quorum.core.messages import (
     Message,
     NodeId,
     SnapshotMark,
+    read_version,
 )
 from quorum.core.raft import Raft
 from quorum.machine.state_machine import (

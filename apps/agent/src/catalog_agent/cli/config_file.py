@@ -244,7 +244,7 @@ def _made(kind: Any, table: object, where: str, defaults: dict[str, Any] | None 
     """Build a value from a table; a table's keys are the value's fields."""
     if not isinstance(table, dict):
         raise ConfigError(f"{where} must be a table")
-    names = {one.name for one in fields(kind) if one.init}
+    names = {one.name for one in fields(kind) if one.init} - {"tuning"}
     if unknown := sorted(table.keys() - names):
         advice = _advice(unknown[0], TOP_LEVEL if where == FILE else names)
         raise ConfigError(f"{where} has no setting {unknown[0]!r}; {advice}")

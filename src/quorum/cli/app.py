@@ -1,0 +1,40 @@
+"""Run and operate the servers of a replicated class. Each command has its own --help."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, RawDescriptionHelpFormatter
+from collections.abc import Sequence
+from typing import Final
+
+from quorum.cli import backup, inspect, members, recover, replace, serve
+
+COMMANDS: Final = {
+    "serve": (serve, "run a server of a replicated class"),
+    "members": (members, "show and change the members, transfer leadership, or upgrade"),
+    "backup": (backup, "save a backup of a running cluster, or restore one"),
+    "inspect": (inspect, "describe a data directory"),
+    "replace": (replace, "set a damaged data directory aside"),
+    "recover": (recover, "make a new cluster from one survivor, after the loss of a majority"),
+}
+"""Each module has the functions `add_arguments` and `run`. Its docstring is the command's help."""
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run a command, and return its exit status."""
+    parser = ArgumentParser(prog="quorum", description=__doc__)
+    commands = parser.add_subparsers(title="commands", dest="command", metavar="COMMAND")
+    for name, (module, summary) in COMMANDS.items():
+        command = commands.add_parser(
+            name,
+            help=summary,
+            description=module.__doc__,
+            formatter_class=RawDescriptionHelpFormatter,
+        )
+        module.add_arguments(command)
+    options = parser.parse_args(arguments)
+    if options.command is None:
+        parser.print_help()
+        return 0
+    module, _ = COMMANDS[options.command]
+    status: int = module.run(options)
+    return status
