@@ -109,7 +109,7 @@ def deployment(tmp_path: Path, loopback_addresses: None) -> Iterator[Deployment]
         (tmp_path / name).mkdir()
     places = {
         "10.0.0.": f"127.{random.randrange(1, 255)}.{random.randrange(255)}.",
-        "/opt/kv/bin/python": sys.executable,
+        "/opt/kv/bin/": f"{Path(sys.executable).parent}/",
         "/opt/kv/": f"{ROOT}/examples/",
         "/opt/catalog/bin/": f"{Path(sys.executable).parent}/",
         "/var/lib/kv": f"{tmp_path}/lib",

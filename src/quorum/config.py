@@ -125,7 +125,7 @@ class Config:
     tail_entries: int = 10_000
     catch_up_bytes_max: int = 1 << 30
     fork: bool = True
-    tuning: Tuning = field(default=Tuning(), repr=False)
+    tuning: Tuning = field(factory=Tuning, repr=False)
 
     def __attrs_post_init__(self) -> None:
         _check_types_and_counts(self)
@@ -187,7 +187,7 @@ def _check_types_and_counts(settings: Config | Tuning) -> None:
 
 def _check_type(name: str, value: object, default: object) -> None:
     """Raise `ConfigError` unless a value has the type of the default."""
-    if isinstance(default, Tuning):
+    if name == "tuning":
         if not isinstance(value, Tuning):
             raise ConfigError(f"tuning={value!r} is not a setting for users; leave it out")
     elif isinstance(default, bool):

@@ -126,7 +126,7 @@ def test_each_tool_is_a_subcommand(command, capsys):
     """Its help uses that name."""
     with pytest.raises(SystemExit, match="0"):
         main([command, "--help"])
-    assert f"usage: python -m quorum {command}" in capsys.readouterr().out
+    assert f"usage: quorum {command}" in capsys.readouterr().out
 
 
 @pytest.mark.long
