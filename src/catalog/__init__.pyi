@@ -26,7 +26,6 @@ from catalog.errors import NotRegistered as NotRegistered
 from catalog.errors import OutOfStep as OutOfStep
 from catalog.errors import PermissionDenied as PermissionDenied
 from catalog.errors import ProtocolError as ProtocolError
-from catalog.errors import Refused as Refused
 from catalog.errors import ServersNeeded as ServersNeeded
 from catalog.errors import SessionLost as SessionLost
 from catalog.errors import StartError as StartError
@@ -63,9 +62,10 @@ from catalog.standard import open_catalog as open_catalog
 from catalog.store.command import Applied as Applied
 from catalog.store.command import Command as Command
 from catalog.store.command import Refuse as Refuse
+from catalog.store.command import Refused as Refused
+from catalog.store.content import Store as Store
 from catalog.store.query import Query as Query
 from catalog.store.query import Reply as Reply
-from catalog.store.store import Store as Store
 from catalog.store.table import Table as Table
 from catalog.store.transactions import Transaction as Transaction
 from catalog.watch.subscriptions import TableSubscription as TableSubscription

@@ -18,9 +18,6 @@ from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
 
 from catalog.config.tls import Trust
-from catalog.errors import (
-    Refused,
-)
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.kv.queries import Get, Items, Keys
@@ -47,9 +44,10 @@ from catalog.features.sessions.values import Behaviour, Session
 from catalog.node.client import Registry, Scoped
 from catalog.node.remote import HOLD_SECONDS, connect_node
 from catalog.rpc.request import Consistency
-from catalog.store.command import Applied, Command
-from catalog.store.content import PREFIX, BaseTable
+from catalog.store.command import Applied, Command, Refused
+from catalog.store.content import BaseTable
 from catalog.store.query import WAIT_SECONDS_MAX
+from catalog.store.topics import PREFIX
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 from catalog.watch.subscriptions import Subscribing, TableSubscription

@@ -4,7 +4,7 @@
     ├── ProtocolError   invalid data from a peer, a log or a snapshot
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── OutOfStep       an update that does not continue the subscriber's copy
-    ├── Refused         a command that all replicas refused
+    ├── Refused         a command that all replicas refused; it is in `catalog.store.command`
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
     ├── SessionLost     a session or lock that ended before its block
@@ -23,13 +23,6 @@
 Constructors raise plain `ValueError` or `TypeError` for invalid arguments, such as port 70000:
 nothing was sent, and nothing changed.
 """
-
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from catalog.store.command import Applied
 
 
 class CatalogError(Exception):
@@ -59,19 +52,6 @@ class OutOfStep(CatalogError):
     The cache is unchanged and still answers with what it had.
     Ask for a fresh view (subscribe from index 0) and apply that.
     """
-
-
-class Refused(CatalogError):
-    """The command was committed and refused; see `applied.refusal` for the reason.
-
-    The refusal is final and the same on every replica. The state is unchanged, except for the parts
-    of a batch that say `ok`. Read the state before you retry: the same command is refused again
-    until the cause has changed.
-    """
-
-    def __init__(self, applied: Applied) -> None:
-        super().__init__(applied.detail)
-        self.applied = applied
 
 
 class SessionLost(CatalogError):

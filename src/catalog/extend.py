@@ -7,7 +7,8 @@ table with its own storage. See docs/extending.md.
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth, Role
-from catalog.node.feature import Guard, Part
+from catalog.node.base import BaseNode
+from catalog.node.part import Guard, Part
 from catalog.node.statistics import Gauge
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import FILTERED, HIDDEN, OPEN, READ, WRITE, Access, Caller, Need, need
@@ -24,10 +25,21 @@ from catalog.rpc.request import (
     request,
 )
 from catalog.rpc.turns import take_turn
-from catalog.store.changes import ChangeKind, RowChange
+from catalog.store.changes import ChangeKind, ChangeLog, RowChange
 from catalog.store.command import Refusal, check_cas
-from catalog.store.content import BaseTable, Content
+from catalog.store.content import (
+    BaseTable,
+    Content,
+    Edit,
+    Groups,
+    Indexes,
+    in_parts,
+    net_changes,
+    rebased,
+    written,
+)
 from catalog.store.table import Rows
+from catalog.store.topics import Group, Topic
 from catalog.store.transactions import Batch
 from catalog.store.write import Write
 from catalog.watch.feed import Delta
@@ -42,18 +54,24 @@ __all__ = [
     "Access",
     "Answerer",
     "Ask",
+    "BaseNode",
     "BaseSubscription",
     "BaseTable",
     "Batch",
     "Blocking",
     "Caller",
     "ChangeKind",
+    "ChangeLog",
     "Content",
     "Delta",
+    "Edit",
     "Gauge",
+    "Group",
+    "Groups",
     "Guard",
     "Handler",
     "Handlers",
+    "Indexes",
     "KnownAgent",
     "KnownAgents",
     "MemberHealth",
@@ -66,12 +84,17 @@ __all__ = [
     "RowChange",
     "Rows",
     "Streaming",
+    "Topic",
     "Write",
     "answers",
     "check_cas",
     "dumps",
+    "in_parts",
     "loads",
     "need",
+    "net_changes",
+    "rebased",
     "request",
     "take_turn",
+    "written",
 ]

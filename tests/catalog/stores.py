@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from catalog.extend import Batch, Content
-
 from catalog import STANDARD, Applied, Command, Feature, Store, Transaction
 from catalog.cluster.settings import AUTOPILOT_TABLE
 from catalog.config.autopilot import AutopilotConfigInForce
+from catalog.extend import Batch, Content
 from catalog.features.kv.commands import ReadKey
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue
@@ -17,10 +16,11 @@ from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import Change, NodeView, View
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.features.sessions.values import Session
-from catalog.node.server import CLUSTER
+from catalog.node.compose import CLUSTER
 from catalog.store.changes import CHANGES_MAX
-from catalog.store.content import Topic
 from catalog.store.schema import Schema
+from catalog.store.store import ReplicatedStore
+from catalog.store.topics import Topic
 from catalog.store.write import encode
 from catalog.watch.feed import Delta, Feed
 from quorum.core.messages import Entries
@@ -39,7 +39,9 @@ def registry_of(table: Content[Any]) -> Registry:
     return table.db
 
 
-def write(store: Store, *commands: Command[Any] | bytes, stamp: int | None = None) -> list[Applied]:
+def write(
+    store: ReplicatedStore, *commands: Command[Any] | bytes, stamp: int | None = None
+) -> list[Applied]:
     """Apply commands (or raw payloads) to a store, one entry each, after what it has.
 
     `stamp` is the time of the cluster in ms; without it, no time passes.
@@ -51,7 +53,9 @@ def write(store: Store, *commands: Command[Any] | bytes, stamp: int | None = Non
     return list(store.apply(run))
 
 
-def commit(store: Store, index: int, *commands: Command[Any], stamp: int | None = None) -> Applied:
+def commit(
+    store: ReplicatedStore, index: int, *commands: Command[Any], stamp: int | None = None
+) -> Applied:
     """Apply these commands, which may be none, as one entry at an index."""
     store.applied = index - 1
     (applied,) = write(store, Batch(commands or [ReadKey("-", required=False)]), stamp=stamp)
@@ -68,7 +72,7 @@ def tables_of(store: Store) -> list[bytes]:
     return list(store.snapshot())[1:]
 
 
-class Registry(Store):
+class Registry(ReplicatedStore):
     """A store with the standard features, which also collects the topics that change."""
 
     def __init__(

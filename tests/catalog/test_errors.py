@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from catalog.errors import CatalogError, NotRegistered, OutOfStep, ProtocolError, Refused
-from catalog.store.command import Applied, Refusal
+from catalog.errors import CatalogError, NotRegistered, OutOfStep, ProtocolError
+from catalog.store.command import Applied, Refusal, Refused
 
 
 def test_one_root_catches_all() -> None:

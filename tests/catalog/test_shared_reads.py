@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 import trio
 
-from catalog import NoLeader, Reply, Store
+from catalog import NoLeader, Reply
 from catalog.features.kv import KV
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.services import SERVICES
 from catalog.features.sessions import SESSIONS
 from catalog.node.shared_reads import SharedReads
+from catalog.store.store import ReplicatedStore
 from catalog.store.write import Write
 from catalog.testing import open_cluster
 
@@ -26,13 +27,13 @@ def three_servers():
 @pytest.fixture
 def work(monkeypatch) -> list[str]:
     """Gets an entry for each read of a key."""
-    done, find = [], Store.find
+    done, find = [], ReplicatedStore.find
 
     def noting(store, query):
         done.extend(["read"] * isinstance(query, Get))
         return find(store, query)
 
-    monkeypatch.setattr(Store, "find", noting)
+    monkeypatch.setattr(ReplicatedStore, "find", noting)
     return done
 
 

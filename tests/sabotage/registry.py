@@ -34,6 +34,7 @@ from catalog.rpc.request import Consistency
 from catalog.store.changes import ChangeLog
 from catalog.store.replica import Replica
 from catalog.store.schema import Schema
+from catalog.store.store import ReplicatedStore
 from catalog.store.versions import RaiseVersions, higher
 from catalog.watch.subscriptions import BaseSubscription
 from quorum import MachineTooOld
@@ -264,16 +265,16 @@ def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
-    run = Store.run
+    run = ReplicatedStore.run
 
-    def sabotaged(store: Store, command: Any) -> Any:
+    def sabotaged(store: ReplicatedStore, command: Any) -> Any:
         stamp, store.clock = store.clock, int(trio.current_time() * 1000)
         try:
             return run(store, command)
         finally:
             store.clock = stamp
 
-    patch.setattr(Store, "run", sabotaged)
+    patch.setattr(ReplicatedStore, "run", sabotaged)
 
 
 @broken(
@@ -369,15 +370,15 @@ def tags_decoded(patch: pytest.MonkeyPatch) -> None:
 )
 def unknown_entry_skipped(patch: pytest.MonkeyPatch) -> None:
     """A server skips a command of a later release, and goes on."""
-    decode = Store._decode
+    decode = ReplicatedStore._decode
 
-    def sabotaged(store: Store, payload: bytes, index: int) -> Any:
+    def sabotaged(store: ReplicatedStore, payload: bytes, index: int) -> Any:
         try:
             return decode(store, payload, index)
         except MachineTooOld:
             return RaiseVersions({})
 
-    patch.setattr(Store, "_decode", sabotaged)
+    patch.setattr(ReplicatedStore, "_decode", sabotaged)
 
 
 @broken(
@@ -389,7 +390,7 @@ def unknown_entry_skipped(patch: pytest.MonkeyPatch) -> None:
 )
 def new_command_accepted_early(patch: pytest.MonkeyPatch) -> None:
     """An upgraded leader appends a command that other servers do not know."""
-    patch.setattr(Store, "lacks_versions", lambda *_: {})
+    patch.setattr(ReplicatedStore, "lacks_versions", lambda *_: {})
 
 
 @broken(
@@ -416,14 +417,14 @@ def version_raised_by_the_leader_alone(patch: pytest.MonkeyPatch) -> None:
 )
 def triggers_of_a_new_feature_run_early(patch: pytest.MonkeyPatch) -> None:
     """The triggers of a feature run before all servers have it."""
-    set_versions = Store._set_versions
+    set_versions = ReplicatedStore._set_versions
 
-    def sabotaged(store: Store, recorded: Any) -> None:
+    def sabotaged(store: ReplicatedStore, recorded: Any) -> None:
         with pytest.MonkeyPatch.context() as inner:
-            inner.setattr(Store, "version", lambda *_: 1)
+            inner.setattr(ReplicatedStore, "version", lambda *_: 1)
             set_versions(store, recorded)
 
-    patch.setattr(Store, "_set_versions", sabotaged)
+    patch.setattr(ReplicatedStore, "_set_versions", sabotaged)
 
 
 @broken(
@@ -446,7 +447,7 @@ def internal_commands_open_to_clients(patch: pytest.MonkeyPatch) -> None:
 )
 def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
     """What a command changed before its refusal stays."""
-    patch.setattr(Store, "undo", lambda *_: None)
+    patch.setattr(ReplicatedStore, "undo", lambda *_: None)
 
 
 ROWS: dict[str, Row] = {

@@ -17,8 +17,9 @@ from attrs import define, field
 from benchmarks.cluster import free_ports
 from catalog import connect
 from catalog.api import Catalog
-from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.errors import CatalogError, Unavailable
 from catalog.features.kv.values import KeyValue
+from catalog.store.command import Refused
 from catalog_agent.demo.processes import Child, Supervisor
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 

@@ -14,11 +14,11 @@ from catalog.limits import check_index
 from catalog.rpc.needs import READ, WRITE, Need
 from catalog.rpc.request import answers
 from catalog.store.command import Command, check_cas
+from catalog.store.content import Store
 from catalog.store.table import Table
 
 if TYPE_CHECKING:
     from catalog.store.replica import Replica
-    from catalog.store.store import Store
 
 AUTOPILOT_TABLE: Final = Table(
     "autopilot",

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 from attrs import frozen
 
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.node.statistics import Gauge
 from quorumkit.certificates import Certificates, Expiry
 

@@ -8,23 +8,29 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from functools import partial
 from random import Random
+from typing import Final
 
 import trio
 
 import rumor
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.membership import open_membership
+from catalog.cluster.settings import AUTOPILOT_TABLE, SetAutopilotConfig
 from catalog.config.agent import AgentConfig
 from catalog.config.tls import Trust
-from catalog.node.feature import Feature
-from catalog.node.running import Reloader, RunningNode
-from catalog.node.server import CLUSTER, MakeStore
+from catalog.node.feature import Feature, requests_of
+from catalog.node.running import Reloader, RunningNode, kernel_requests
+from catalog.node.server import ServerPlan
 from catalog.rpc.network import Network
 from catalog.store.schema import Schema
-from catalog.store.store import Store
+from catalog.store.store import ReplicatedStore
 from catalog.wan.pool import open_pool
 from quorumkit.nursery import background_tasks
+
+CLUSTER: Final = Feature("cluster", [AUTOPILOT_TABLE], [SetAutopilotConfig])
+"""The kernel's own part of the replicated state."""
 
 
 @asynccontextmanager
@@ -39,7 +45,7 @@ async def compose(
     discover: rumor.Discovery | None = None,
     reload: Reloader | None = None,
     random: Random | None = None,
-    machine: MakeStore = Store,
+    machine: Callable[[Sequence[Feature]], ReplicatedStore] = ReplicatedStore,
     wall_clock: Callable[[], float] = trio.current_time,
 ) -> AsyncIterator[RunningNode]:
     """Run a node until the block ends.
@@ -65,6 +71,12 @@ async def compose(
     """
     random = random or Random()
     versions = Schema((CLUSTER, *features)).supported
+    requests = requests_of(kernel_requests(), features)
+    server = ServerPlan(
+        partial(machine, (CLUSTER, *features)),
+        parts=[part for feature in features for part in feature.on_server],
+        leader_work=[work for feature in features for work in feature.on_leader],
+    )
     async with AsyncExitStack() as stack:
         pool = None
         if wan is not None:
@@ -77,13 +89,15 @@ async def compose(
         node = RunningNode(
             membership,
             features,
+            requests,
+            parts=[part for feature in features for part in feature.on_agent],
+            server=server,
             network=network,
             pool=pool,
             nursery=nursery,
             exits=exits,
             random=random,
             wall_clock=wall_clock,
-            machine=machine,
             trust=trust,
             reload=reload,
         )

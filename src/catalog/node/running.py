@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import ExitStack
 from datetime import datetime
 from random import Random
 from typing import Any, Final, TypeAlias, TypeVar
@@ -38,18 +38,10 @@ from catalog.cluster.requests import (
 )
 from catalog.config.tls import Trust
 from catalog.errors import ConfigError, Unavailable
+from catalog.node.base import BaseNode
 from catalog.node.certificate_expiry import CertificateExpiry
-from catalog.node.client import Registry
-from catalog.node.feature import (
-    Feature,
-    Part,
-    find_part,
-    guard_of,
-    protected_handlers,
-    requests_of,
-    require_part,
-)
-from catalog.node.server import SERVER_REQUESTS, MakeStore, RunningServer, ServerTask
+from catalog.node.part import Part, guard_of, protected_handlers
+from catalog.node.server import SERVER_REQUESTS, RunningServer, ServerPlan, ServerTask
 from catalog.node.shared_reads import SharedReads
 from catalog.node.statistics import NodeStatistics
 from catalog.rpc.codec import unpacked
@@ -57,13 +49,11 @@ from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
 from catalog.rpc.network import Network
 from catalog.rpc.request import Request, answered_by, answers, handlers_of
-from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.query import Query
+from catalog.store.schema import Declarations
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
-from quorumkit.addresses import format_address
 
-P = TypeVar("P", bound=Part)
 T = TypeVar("T")
 
 Reloader: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
@@ -77,59 +67,53 @@ NOT_WAITED: Final = object()
 """Marks a task in `Task.custom_sleep_data`, which trio clears whenever the task has waited."""
 
 
-class RunningNode(Registry):
+class RunningNode(BaseNode):
     """A member of the cluster in this process; opened by `open_node`."""
-
-    is_remote = False
 
     def __init__(
         self,
         membership: Membership,
-        features: Sequence[Feature],
+        features: Sequence[Declarations],
+        requests: Sequence[type[Request[Any]]],
         *,
+        parts: Sequence[Callable[[RunningNode], Part]],
+        server: ServerPlan,
         network: Network,
         pool: Pool | None,
         nursery: trio.Nursery,
         exits: ExitStack,
         random: Random,
         wall_clock: Callable[[], float],
-        machine: MakeStore,
         trust: Trust | None,
         reload: Reloader | None,
     ) -> None:
         """Construct the node with all its parts; `catalog.node.compose` explains the arguments."""
-        self.config = config = membership.config
-        self.gossip = membership.gossip
-        """The gossip agent in the pool of this data centre."""
-        self.agents = membership.agents
-        """The members of that pool, with their decoded metadata."""
-        self.pool = pool
-        """The WAN gossip pool; `None`: this node is not in it."""
-        self.features = features
-        self.requests = requests_of(kernel_requests(), features)
-        """The types of requests that this node knows, each with its feature."""
-        self.nursery = nursery
-        self.random = random
-        self.wall_clock = wall_clock
-        """Returns the time of day in seconds since 1970; a simulation has its own."""
+        super().__init__(
+            membership,
+            features,
+            requests,
+            pool=pool,
+            nursery=nursery,
+            exits=exits,
+            random=random,
+            wall_clock=wall_clock,
+        )
+        config = self.config
         self.left = trio.Event()
         """Set once the node has left the cluster; the program should then close it."""
         self._membership = membership
         self._network = network
-        self._exits = exits
         self._trust = trust
         self._reload = reload
         self.certificates = CertificateExpiry(config.name, wall_clock)
         """Warns before certificates expire; an interface adds those of its own port."""
         if trust is not None:
             self.certificates.watch("RPC", trust.certificates)
-        self._parts: list[Part] = [self.certificates]
-        for feature in features:
-            for construct in feature.on_agent:
-                self._parts.append(construct(self))
+        self._parts.append(self.certificates)
+        for construct in parts:
+            self._parts.append(construct(self))
         self.guard = guard_of(self._parts, required=config.acl.enabled)
-        """Decides about the requests that this node answers. It exists once all parts do."""
-        self._server_task = ServerTask(self, membership, self._parts, machine)
+        self._server_task = ServerTask(self, membership, self._parts, server)
         self._wan = self._route_to_wan()
         self._shared_reads = SharedReads(self.relay, nursery)
         alone = OnlyDatacenter(config.datacenter) if config.serverless else None
@@ -187,21 +171,6 @@ class RunningNode(Registry):
         await trio.lowlevel.checkpoint()  # each part takes its first step
 
     # For users.
-
-    @property
-    def name(self) -> str:
-        """The name of the node."""
-        return self.config.name
-
-    @property
-    def address(self) -> str:
-        """`host:port` at which other nodes and clients reach this one."""
-        return format_address(self.gossip.address)
-
-    @property
-    def address_wan(self) -> str | None:
-        """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
-        return None if self.pool is None else format_address(self.pool.gossip.address)
 
     @property
     def server(self) -> RunningServer | None:
@@ -283,34 +252,14 @@ class RunningNode(Registry):
 
     # For parts.
 
-    def part(self, kind: type[P]) -> P:
-        """Return the node's part of a class; raise `ConfigError` if it has none."""
-        return require_part(self._parts, kind)
-
-    def find_part(self, kind: type[P]) -> P | None:
-        """Return the node's part of a class, or `None`."""
-        return find_part(self._parts, kind)
-
-    def enter(self, manager: AbstractContextManager[T]) -> T:
-        """Enter a context manager, such as an open file, until the node closes."""
-        return self._exits.enter_context(manager)
-
-    async def ask_as_agent(self, request: Request[T]) -> T:
-        """Send a request of the node itself, with the agent's token unless it has another one."""
-        return await self.relay(self._with_token(request, own=True))
-
     async def relay(self, request: Request[T]) -> T:
-        """Send a request on behalf of a caller; it gets none of this node's tokens."""
+        """See `BaseNode.relay`."""
         answer: T = unpacked(await self._dispatcher.answer(request))
         return answer
 
     def is_elsewhere(self, request: Request[Any]) -> bool:
         """Return whether another data centre answers the request."""
         return self._dispatcher.is_elsewhere(request)
-
-    def _with_token(self, request: Request[T], *, own: bool) -> Request[T]:
-        secret = "" if request.acl_token else self.guard.token(own=own)
-        return evolve_unchecked(request, acl_token=secret) if secret else request
 
     async def _leave_cluster(self) -> None:
         server = self.server

@@ -7,9 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
+from attrs import frozen
 
 import quorum
 from catalog.cluster.autopilot_task import Autopilot
@@ -17,37 +18,27 @@ from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
-from catalog.cluster.settings import AUTOPILOT_TABLE, AutopilotSettings, SetAutopilotConfig
+from catalog.cluster.settings import AutopilotSettings
 from catalog.cluster.snapshot_downloads import Snapshots
 from catalog.errors import AgentFailed, CatalogError, StartError
-from catalog.node.feature import (
-    Feature,
-    LeaderWork,
-    Part,
-    guard_of,
-    protected_handlers,
-    require_part,
-)
+from catalog.node.base import BaseNode
+from catalog.node.part import Part, guard_of, protected_handlers, require_part
 from catalog.rpc.request import answered_by, handlers_of
 from catalog.store.command import Applied, Command
 from catalog.store.machine import StoreMachine
 from catalog.store.query import Query
 from catalog.store.replica import Replica
-from catalog.store.store import Store
+from catalog.store.store import ReplicatedStore
 from catalog.watch.server import Subscriptions
-
-if TYPE_CHECKING:
-    from catalog.node.running import RunningNode
 
 log = logging.getLogger("catalog")
 
 P = TypeVar("P", bound=Part)
 T = TypeVar("T")
 
-MakeStore: TypeAlias = Callable[[Sequence[Feature]], Store]
+LeaderWork: TypeAlias = Callable[["RunningServer"], Awaitable[float | None]]
+"""See `Feature.on_leader`."""
 
-CLUSTER: Final = Feature("cluster", [AUTOPILOT_TABLE], [SetAutopilotConfig])
-"""The kernel's own part of the replicated state."""
 VERSIONS_SECONDS: Final = 5.0
 """Interval at which the leader looks whether the removal of a server lets it raise versions."""
 FAULT_SECONDS: Final = 5.0
@@ -63,6 +54,15 @@ SERVER_REQUESTS: Final = tuple(
 """The requests of the kernel that servers answer."""
 
 
+@frozen
+class ServerPlan:
+    """The state machine, the parts and the leader's work that the features give to a server."""
+
+    make_store: Callable[[], ReplicatedStore]
+    parts: Sequence[Callable[[RunningServer], Part]]
+    leader_work: Sequence[LeaderWork]
+
+
 class RunningServer:
     """A node's Raft server, as `Feature.on_leader` and `Feature.on_server` get it.
 
@@ -72,11 +72,17 @@ class RunningServer:
     """
 
     def __init__(
-        self, node: RunningNode, raft: quorum.Server, db: Store, state: BootstrapState
+        self,
+        node: BaseNode,
+        raft: quorum.Server,
+        db: ReplicatedStore,
+        state: BootstrapState,
+        plan: ServerPlan,
     ) -> None:
         config = node.config
         self.node = node
         self.raft = raft
+        self._leader_work = plan.leader_work
         self._started = trio.current_time()
         self.db = db
         """The tables of this replica. Only commands may change them."""
@@ -86,9 +92,8 @@ class RunningServer:
             raft, node.agents, state, lambda: settings.in_force().config, lambda: db.versions
         )
         self.parts: list[Part] = []
-        for feature in node.features:
-            for construct in feature.on_server:
-                self.parts.append(construct(self))
+        for construct in plan.parts:
+            self.parts.append(construct(self))
         kernel = dict(self.replica.handlers())
         kernel |= handlers_of(
             self.autopilot,
@@ -171,9 +176,8 @@ class RunningServer:
             for part in self.parts:
                 nursery.start_soon(part.run)
             nursery.start_soon(self.while_leading, self._raise_versions)
-            for feature in self.node.features:
-                for work in feature.on_leader:
-                    nursery.start_soon(self.while_leading, partial(self._do_work, work))
+            for work in self._leader_work:
+                nursery.start_soon(self.while_leading, partial(self._do_work, work))
 
     async def _wait_members_or_restore(self) -> None:
         with trio.CancelScope() as scope:
@@ -203,7 +207,7 @@ class ServerTask:
     """The life of a server: it bootstraps or joins the cluster, and then takes part in Raft."""
 
     def __init__(
-        self, node: RunningNode, membership: Membership, parts: Sequence[Part], machine: MakeStore
+        self, node: BaseNode, membership: Membership, parts: Sequence[Part], plan: ServerPlan
     ) -> None:
         self.state: RunningServer | str = "the servers have not found each other yet"
         """The server while it runs, or else the reason why it does not."""
@@ -213,13 +217,13 @@ class ServerTask:
         self._membership = membership
         self._parts = parts
         """The parts of the node, which report a failure."""
-        self._machine = machine
+        self._plan = plan
 
     async def run(self) -> None:
         """Run the server until cancelled; raise `StartError` or `AgentFailed` if it cannot."""
         node = self._node
         setup = await self._membership.bootstrap(self._enter)
-        db = self._machine((CLUSTER, *node.features))
+        db = self._plan.make_store()
         try:
             async with quorum.open_server(
                 node.name,
@@ -229,7 +233,7 @@ class ServerTask:
                 config=node.config.raft,
                 random=Random(node.random.getrandbits(64)),
             ) as raft:
-                server = RunningServer(node, raft, db, setup.state)
+                server = RunningServer(node, raft, db, setup.state, self._plan)
                 self._enter(server)
                 await server.run()
         except (quorum.QuorumError, OSError) as error:

@@ -1,14 +1,15 @@
 """The replicated store: the state machine of a registry. It knows no feature.
 
     table           `Table` and `Rows`: rows by key, with secondary indexes
-    content         what the store asks of each table; special tables implement it themselves
+    content         `Store` as features see it, and what it asks of each table
+    topics          the names by which readers select rows
     changes         the latest changes of a table, for subscribers
     command         `Command`, `Refuse`, and the result `Applied`
     transactions    `Batch` and `Transaction`
     query           `Query`, and the options of all reads
     write           the request that carries a command, and the format of log entries
     schema          the tables, commands and queries of all features together
-    store           `Store`, which applies log entries and runs queries
+    store           `ReplicatedStore`, which applies log entries and runs queries
     versions        the versions of features, for rolling upgrades
     watchers        notifications for readers that wait
     snapshot        the format of snapshots; `restore` and `snapshot_requests` serve operators

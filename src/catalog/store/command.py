@@ -13,16 +13,14 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Sequence
 from types import NoneType
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, get_args, get_origin
+from typing import Any, ClassVar, Generic, TypeVar, get_args, get_origin
 
 from attrs import frozen
 
-from catalog.errors import Refused
+from catalog.errors import CatalogError
 from catalog.rpc.needs import WRITE, Caller, Need
 from catalog.rpc.unchecked import evolve_unchecked
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
+from catalog.store.content import Store
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -176,3 +174,16 @@ class Applied:
         return evolve_unchecked(
             self, value=caller.visible(self.value), parts=caller.visible(self.parts)
         )
+
+
+class Refused(CatalogError):
+    """The command was committed and refused; see `applied.refusal` for the reason.
+
+    The refusal is final and the same on every replica. The state is unchanged, except for the parts
+    of a batch that say `ok`. Read the state before you retry: the same command is refused again
+    until the cause has changed.
+    """
+
+    def __init__(self, applied: Applied) -> None:
+        super().__init__(applied.detail)
+        self.applied = applied

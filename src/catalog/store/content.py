@@ -1,4 +1,4 @@
-"""The interface between the store and its tables, and the parts from which tables are built.
+"""The store as features see it, its interface to tables, and the parts of which these are built.
 
 Most features use `Table`, whose content is `Rows`. A feature that needs another layout in memory,
 such as the sorted keys, derives its own class from `Content` and declares it with `BaseTable`.
@@ -11,36 +11,139 @@ that changed; if the command is refused, it calls `undo` for each change, the ne
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, Generic, Self, TypeAlias, TypeVar
 
+import trio
 from attrs import Factory, define
 
-from catalog.rpc.needs import Caller, Need
+from catalog.errors import ConfigError
+from catalog.rpc.needs import UNRESTRICTED, Caller, Need
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import RowChange
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
+from catalog.store.topics import Group, Topic
+from catalog.store.watchers import Callback, Watchers
 
 Row = TypeVar("Row")
 K = TypeVar("K", bound=Hashable)
 C = TypeVar("C", bound="Content[Any]")
 F = TypeVar("F", bound=Callable[..., None])
 
-Group: TypeAlias = tuple[str, str]
-"""The name of an index and one of its values. It selects some rows of a table."""
-Topic: TypeAlias = tuple[str, str, str]
-"""The name of a table and a group of its rows, for whose changes a reader can wait."""
 Edit: TypeAlias = tuple[Any, Any, Any]
 """A key with its row before and after one change; `None`: there is no such row."""
+Contents: TypeAlias = "dict[BaseTable[Any, Any], Content[Any]]"
+"""The content of each table of a store."""
 
-ALL: Final[Group] = ("", "")
-"""The group of all rows."""
-KEY: Final = "key"
-"""The index that selects one row by its key."""
-PREFIX: Final = "prefix"
-"""The index that selects rows by the beginning of their keys, in tables that support it."""
+
+class Store(ABC):
+    """The tables of a server, which commands, triggers and queries get as `db`.
+
+    Most use only `db[table]`, `applied`, `clock` and `version`. Queries never see a part of an
+    entry.
+    """
+
+    def __init__(
+        self,
+        tables: Mapping[str, BaseTable[Any, Any]],
+        supported: Mapping[str, int],
+        owners: Mapping[object, str],
+    ) -> None:
+        self.tables = tables
+        """The declarations of the tables, by name."""
+        self.supported = supported
+        """The highest version of each replicated feature that this server supports."""
+        self.versions: Mapping[str, int] = {}
+        """The version in force of each feature."""
+        self.applied = 0
+        """The index of the entry that is being applied, or else of the last one."""
+        self.term = 0
+        """The Raft term of the entry that is being applied."""
+        self.clock = 0
+        """The time of the cluster in ms: the highest stamp of the entries, plus `clock_lead`. It is
+        not the time of day, and it stands still while there is no leader."""
+        self.clock_lead = 0
+        """The ms by which restored backups have put the clock forward."""
+        self.commands: tuple[object, ...] = ()
+        """The command of the entry that is being applied, or the parts of its batch."""
+        self.in_transaction = False
+        """True while the steps of a transaction run."""
+        self.restored = 0
+        """Counts the snapshots that were restored. After one, indexes may be lower than before."""
+        self.reads: dict[Topic, int] | None = None
+        """While a query runs, the topics that it has read, with their indexes."""
+        self.caller = UNRESTRICTED
+        """While a query runs, its sender; see `Table.visible`."""
+        self._owners = owners
+        self._contents: Contents = {}
+        self._writable = False
+        self._undo_log: list[tuple[Content[Any], Any, Any, Any]] = []
+        self._watchers = Watchers()
+
+    def __getitem__(self, table: BaseTable[Any, C]) -> C:
+        """Return the content of a table. Do not keep it: a restored snapshot replaces it."""
+        try:
+            return self._contents[table]  # type: ignore[return-value]
+        except KeyError:
+            raise ConfigError(
+                f"this server has no table {table.name!r}: add it to the tables of its feature, "
+                f"and pass that feature to open_node"
+            ) from None
+
+    def version(self, feature: str) -> int:
+        """Return the version in force of a feature; 0 if not all servers have the feature yet."""
+        return self.versions.get(feature, 0)
+
+    def feature_of(self, declared: object) -> str:
+        """Return the name of the feature of a table, or of a class of commands or queries."""
+        return self._owners.get(declared, "")
+
+    @contextmanager
+    def untracked(self) -> Iterator[None]:
+        """Let a query read rows whose changes neither raise its index nor wake its readers."""
+        reads, self.reads = self.reads, None
+        try:
+            yield
+        finally:
+            self.reads = reads
+
+    def attach(self, topic: Topic, callback: Callback) -> None:
+        """Call a function whenever a topic changes; it must not block."""
+        self._watchers.attach(topic, callback)
+
+    def detach(self, topic: Topic, callback: Callback) -> None:
+        """Undo `attach`."""
+        self._watchers.detach(topic, callback)
+
+    async def wait_change(self, *topics: Topic) -> None:
+        """Wait until one of these topics changes from now on."""
+        changed = trio.Event()
+        for topic in topics:
+            self.attach(topic, changed.set)
+        try:
+            await changed.wait()
+        finally:
+            for topic in topics:
+                self.detach(topic, changed.set)
+
+    def record(self, content: Content[Any], key: object, old: object, new: object) -> None:
+        """See `Content.record`."""
+        if not self._writable:
+            raise RuntimeError(
+                f"table {content.table.name!r} can only be changed while a log entry is applied: "
+                f"make the change in the `apply` method of a command"
+            )
+        self._undo_log.append((content, key, old, new))
+
+    # For the kernel's own commands.
+
+    @abstractmethod
+    def raise_versions(self, versions: Mapping[str, int]) -> None:
+        """Put these versions in force; raise `MachineTooOld` if this server lacks one of them."""
+
+    @abstractmethod
+    def replace_all(self, restored: Contents, clock: int) -> None:
+        """Replace all tables within the current entry by those of a snapshot from this time."""
 
 
 class BaseTable(Generic[Row, C]):

@@ -7,7 +7,7 @@ change. Each result has the same form (`Reply`): the value, the index to wait af
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic
+from typing import Any, ClassVar, Final, Generic
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -16,9 +16,7 @@ from catalog.limits import check_index, check_interval, seconds
 from catalog.rpc.needs import READ, Caller, Need, Needs
 from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_type_of
 from catalog.rpc.unchecked import evolve_unchecked
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
+from catalog.store.content import Store
 
 WAIT_SECONDS_MAX: Final = 600.0
 """The longest time for which a request may wait for a change, as in Consul."""

@@ -22,7 +22,7 @@ from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.query import Query, Reply
-from catalog.store.store import Found, Store
+from catalog.store.store import Found, ReplicatedStore
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
@@ -47,7 +47,7 @@ class Replica:
     """One server's copy of the store."""
 
     def __init__(
-        self, server: Server, store: Store, epoch: str, common_versions: CommonVersions
+        self, server: Server, store: ReplicatedStore, epoch: str, common_versions: CommonVersions
     ) -> None:
         self.server = server
         self.store = store

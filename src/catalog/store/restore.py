@@ -18,18 +18,15 @@ import logging
 import zlib
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Self
 
 from attrs import frozen
 
 from catalog.errors import ProtocolError
 from catalog.store.command import Command, Refusal, Refuse
-from catalog.store.content import BaseTable, Content
+from catalog.store.content import BaseTable, Content, Store
 from catalog.store.snapshot import Image, ItemReader, UnsupportedSnapshot, image_reader
 from quorum.machine.local_errors import raise_if_local
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
 
 log = logging.getLogger("catalog")
 
@@ -151,7 +148,7 @@ class AppendChunk(Command[None]):
             # The error's text may differ between versions of a library; a result must not.
             raise _refuse("the snapshot is damaged") from error
         pending.drop()
-        db.replace_all(image)
+        db.replace_all(image.contents, image.summary.clock)
         log.warning("the whole registry was replaced by a snapshot, with log entry %d", db.applied)
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final, get_args, get_origin
+from typing import Any, Final, Protocol, get_args, get_origin
 
 import attrs
 
 from catalog.errors import ConfigError
 from catalog.rpc.codec import loads, tag_of
+from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query, Reply
@@ -19,17 +20,42 @@ from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import COMPOUNDS, CommandFormat
 
-if TYPE_CHECKING:
-    from catalog.node.feature import Feature
-
 RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
 """The attributes of `Command`, which a field of the same name would hide."""
+
+
+class Declarations(Protocol):
+    """The classes and tables that a `Feature` declares, without the code that it runs on nodes."""
+
+    @property
+    def name(self) -> str:
+        """The name of the feature."""
+
+    @property
+    def version(self) -> int:
+        """Its highest supported version."""
+
+    @property
+    def tables(self) -> Sequence[BaseTable[Any, Any]]:
+        """Its tables."""
+
+    @property
+    def commands(self) -> Sequence[type[Command[Any]]]:
+        """Its commands."""
+
+    @property
+    def queries(self) -> Sequence[type[Query[Any]]]:
+        """Its queries."""
+
+    @property
+    def requests(self) -> Sequence[type[Request[Any]]]:
+        """The further requests that its parts answer."""
 
 
 class Schema:
     """Everything that a store knows; raises `ConfigError` if two declarations conflict."""
 
-    def __init__(self, features: Sequence[Feature]) -> None:
+    def __init__(self, features: Sequence[Declarations]) -> None:
         self.supported = {one.name: one.version for one in features if one.tables or one.commands}
         """The versions of the features that have replicated state, by name."""
         self.tables: dict[str, BaseTable[Any, Any]] = {PENDING_RESTORE.name: PENDING_RESTORE}

@@ -10,17 +10,14 @@ their writes. The logs of changes are left out: subscribers start again after a 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from attrs import frozen
 
 from catalog.errors import ProtocolError
 from catalog.rpc.codec import dumps, loads
-from catalog.store.content import BaseTable, Content
+from catalog.store.content import Content, Contents, Store
 from catalog.store.versions import describe, higher
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
 
 T = TypeVar("T")
 
@@ -53,7 +50,7 @@ class Image:
     """The content of a snapshot, with all tables of the store that read it."""
 
     summary: Summary
-    contents: dict[BaseTable[Any, Any], Content[Any]]
+    contents: Contents
 
 
 def snapshot_chunks(

@@ -1,4 +1,4 @@
-"""`Store`, the state machine that applies log entries to the tables and runs queries.
+"""`ReplicatedStore`, which applies log entries to the tables and runs queries.
 
 One entry goes through these steps:
 
@@ -13,35 +13,30 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-import trio
-
-from catalog.errors import ConfigError, ProtocolError
+from catalog.errors import ProtocolError
 from catalog.rpc.codec import Encoded
 from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse
-from catalog.store.content import BaseTable, Content, Edit, Topic, net_changes
+from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
 from catalog.store.query import Query
-from catalog.store.schema import Schema, check_result
+from catalog.store.schema import Declarations, Schema, check_result
 from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks
+from catalog.store.topics import Topic
 from catalog.store.transactions import Compound, parts_of
 from catalog.store.versions import describe, higher, since_of_fields
-from catalog.store.watchers import Callback, Watchers
 from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 
 if TYPE_CHECKING:
-    from catalog.node.feature import Feature
     from quorum.core.messages import Entries
 
 log = logging.getLogger("catalog")
 
 T = TypeVar("T")
-C = TypeVar("C", bound=Content[Any])
 
 Found: TypeAlias = tuple[T, int, tuple[Topic, ...]]
 """The result of a query, its index, and the topics whose changes can change it."""
@@ -52,68 +47,22 @@ DIGEST_INLINE_BYTES_MAX: Final = 32 * 1024
 """This much of the state is encoded for a comparison in the event loop."""
 
 
-class Store:
-    """The tables of some features, which Raft replicates as a `StoreMachine`.
-
-    Commands, triggers and queries get the store as `db`, and use `db[table]`, `applied`, `clock`
-    and `version`. Queries never see a part of an entry.
+class ReplicatedStore(Store):
+    """The store of some features, which Raft replicates as a `StoreMachine`.
 
     Raises:
         ConfigError: two tables or two commands have the same name.
 
     """
 
-    def __init__(self, features: Sequence[Feature]) -> None:
-        self.schema = Schema(features)
-        self.tables = self.schema.tables
-        """The declarations of the tables, by name."""
-        self.supported = self.schema.supported
-        """The highest version of each replicated feature that this server supports."""
-        self.applied = 0
-        """The index of the entry that is being applied, or else of the last one."""
-        self.term = 0
-        """The Raft term of the entry that is being applied."""
-        self.clock = 0
-        """The time of the cluster in ms: the highest stamp of the entries, plus `clock_lead`. It is
-        not the time of day, and it stands still while there is no leader."""
-        self.clock_lead = 0
-        """The ms by which restored backups have put the clock forward."""
-        self.command: Command[Any] | None = None
-        """The command of the entry that is being applied."""
-        self.in_transaction = False
-        """True while the steps of a transaction run."""
-        self.restored = 0
-        """Counts the snapshots that were restored. After one, indexes may be lower than before."""
-        self.reads: dict[Topic, int] | None = None
-        """While a query runs, the topics that it has read, with their indexes."""
-        self.caller = UNRESTRICTED
-        """While a query runs, its sender; see `Table.visible`."""
+    def __init__(self, features: Sequence[Declarations]) -> None:
+        self.schema = schema = Schema(features)
+        super().__init__(schema.tables, schema.supported, schema.owners)
         self.decoded: dict[bytes, Command[Any]] = {}
         """The commands that this server proposes now, by payload; it has decoded them already."""
-        self._writable = False
-        self._undo_log: list[tuple[Content[Any], Any, Any, Any]] = []
         self._changed: dict[Topic, None] = {}
-        self._watchers = Watchers()
         self._set_contents({table: table.create(self, table) for table in self.tables.values()})
         self._set_versions({})
-
-    def __getitem__(self, table: BaseTable[Any, C]) -> C:
-        """Return the content of a table. Do not keep it: a restored snapshot replaces it."""
-        try:
-            return self._contents[table]  # type: ignore[return-value]
-        except KeyError:
-            raise ConfigError(
-                f"this server has no table {table.name!r}: add it to the tables of its feature, "
-                f"and pass that feature to open_node"
-            ) from None
-
-    def version(self, feature: str) -> int:
-        """Return the version in force of a feature; 0 if not all servers have the feature yet."""
-        return self.versions.get(feature, 0)
-
-    def feature_of(self, declared: object) -> str:
-        """Return the name of the feature of a table, or of a class of commands or queries."""
-        return self.schema.owners.get(declared, "")
 
     # Queries.
 
@@ -128,34 +77,6 @@ class Store:
             return value, max(reads.values()) if reads else 0, tuple(reads)
         finally:
             self.reads, self.caller = None, UNRESTRICTED
-
-    @contextmanager
-    def untracked(self) -> Iterator[None]:
-        """Let a query read rows whose changes neither raise its index nor wake its readers."""
-        reads, self.reads = self.reads, None
-        try:
-            yield
-        finally:
-            self.reads = reads
-
-    def attach(self, topic: Topic, callback: Callback) -> None:
-        """Call a function whenever a topic changes; it must not block."""
-        self._watchers.attach(topic, callback)
-
-    def detach(self, topic: Topic, callback: Callback) -> None:
-        """Undo `attach`."""
-        self._watchers.detach(topic, callback)
-
-    async def wait_change(self, *topics: Topic) -> None:
-        """Wait until one of these topics changes from now on."""
-        changed = trio.Event()
-        for topic in topics:
-            self.attach(topic, changed.set)
-        try:
-            await changed.wait()
-        finally:
-            for topic in topics:
-                self.detach(topic, changed.set)
 
     # Commands.
 
@@ -185,12 +106,13 @@ class Store:
         self._writable = True
         try:
             for index, (term, stamp, payload) in enumerate(rows, entries.first):
-                command = self.command = self._decode(payload, index)
+                command = self._decode(payload, index)
+                self.commands = parts_of(command)
                 self.applied, self.term = index, term
                 self.clock = max(self.clock, stamp + self.clock_lead)
                 outcomes.append(self._apply(command))
         finally:
-            self._writable, self.command = False, None
+            self._writable, self.commands = False, ()
         changed, self._changed = self._changed, {}
         self._watchers.notify(changed)
         return outcomes
@@ -211,15 +133,6 @@ class Store:
             self.undo(start)
             return Applied(self.applied, refusal.code, refusal.detail)
         return Applied(self.applied, value=value)
-
-    def record(self, content: Content[Any], key: object, old: object, new: object) -> None:
-        """See `Content.record`."""
-        if not self._writable:
-            raise RuntimeError(
-                f"table {content.table.name!r} can only be changed while a log entry is applied: "
-                f"make the change in the `apply` method of a command"
-            )
-        self._undo_log.append((content, key, old, new))
 
     def undo(self, start: int = 0) -> None:
         """Undo the current entry, except for its first `start` changes."""
@@ -313,7 +226,7 @@ class Store:
         return missing
 
     def raise_versions(self, versions: Mapping[str, int]) -> None:
-        """Apply `RaiseVersions`; raise `MachineTooOld` if this server lacks one of them."""
+        """See `Store.raise_versions`."""
         if missing := higher(versions, self.supported):
             why = f"from entry {self.applied} on the cluster uses {describe(missing)}"
             raise MachineTooOld(_stopped(why))
@@ -323,7 +236,6 @@ class Store:
         self.recorded_versions = dict(sorted(recorded.items()))
         """The versions that the log has recorded."""
         self.versions = self.recorded_versions or dict.fromkeys(self.supported, 1)
-        """The version in force of each feature."""
         self._change_triggers: dict[BaseTable[Any, Any], list[Callable[..., None]]] = {}
         self._commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
         # By name, so that it does not matter in which order a server lists its features.
@@ -375,12 +287,12 @@ class Store:
             reader.feed(chunk)
         return partial(self._install, reader.finish())
 
-    def replace_all(self, image: Image) -> None:
-        """Replace all tables within the current entry; see `catalog.store.restore`."""
-        leap = max(0, image.summary.clock - self.clock)
+    def replace_all(self, restored: Contents, clock: int) -> None:
+        """See `Store.replace_all`."""
+        leap = max(0, clock - self.clock)
         self.clock, self.clock_lead = self.clock + leap, self.clock_lead + leap
-        contents, shift_ms = dict(self._contents), self.clock - image.summary.clock
-        for table, content in image.contents.items():
+        contents, shift_ms = dict(self._contents), self.clock - clock
+        for table, content in restored.items():
             if content.index or contents[table].index:
                 contents[table] = content.rebase(contents[table], shift_ms)
                 contents[table].index = self.applied
@@ -392,7 +304,7 @@ class Store:
         self.applied, self.clock = index, max(self.clock, stamp + self.clock_lead)
         self._writable = True
         try:
-            self.replace_all(Image(self._summary(), self._contents))
+            self.replace_all(self._contents, self.clock)
         finally:
             self._writable = False
 
@@ -407,7 +319,7 @@ class Store:
         self.restored += 1
         self._watchers.notify_all()
 
-    def _set_contents(self, contents: dict[BaseTable[Any, Any], Content[Any]]) -> None:
+    def _set_contents(self, contents: Contents) -> None:
         self._contents = contents
         self._expiring = [
             one for one in contents.values() if type(one).expire is not Content.expire

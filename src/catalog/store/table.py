@@ -10,7 +10,7 @@ Each read notes what it depends on. So a query waits for changes of exactly the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 from uuid import UUID
 
 from attrs import fields_dict, frozen, has, inspect
@@ -20,22 +20,18 @@ from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import Need
 from catalog.store.changes import ChangeKind, ChangeLog, RowChange
 from catalog.store.content import (
-    ALL,
-    KEY,
     BaseTable,
     Content,
     Edit,
-    Group,
     Groups,
     Indexes,
+    Store,
     in_parts,
     net_changes,
     rebased,
     written,
 )
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
+from catalog.store.topics import ALL, KEY, Group
 
 Row = TypeVar("Row")
 

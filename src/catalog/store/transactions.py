@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Protocol
 
 from attrs import field, frozen
 
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Applied, Command, Refusal
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
 
 BATCH_COMMANDS_MAX: Final = 128
 """The number of commands in a batch, or steps in a transaction; as in Consul."""
@@ -27,6 +24,19 @@ a transaction does not grow with the number of its reads."""
 
 def _tuple(value: Iterable[Command[Any]]) -> tuple[Command[Any], ...]:
     return tuple(value)
+
+
+class Executor(Protocol):
+    """The part of the store with which a batch or a transaction carries out its commands."""
+
+    applied: int
+    in_transaction: bool
+
+    def attempt(self, command: Command[Any]) -> Applied:
+        """Carry out a single command with its triggers, or nothing of it."""
+
+    def undo(self) -> None:
+        """Undo the current entry."""
 
 
 class Compound(Command[tuple[Any, ...]]):
@@ -57,10 +67,10 @@ class Compound(Command[tuple[Any, ...]]):
         return all(one.reads_only for one in self.parts)
 
     @abstractmethod
-    def run(self, db: Store) -> Applied:
+    def run(self, db: Executor) -> Applied:
         """Carry out the parts, and return the outcome."""
 
-    def attempt_all(self, db: Store) -> tuple[Applied, ...]:
+    def attempt_all(self, db: Executor) -> tuple[Applied, ...]:
         """Try each part, also after a refusal, so that the caller learns of all problems."""
         outcomes, size = [], 0
         for command in self.parts:
@@ -83,7 +93,7 @@ class Batch(Compound):
 
     commands: tuple[Command[Any], ...] = field(converter=_tuple)
 
-    def run(self, db: Store) -> Applied:
+    def run(self, db: Executor) -> Applied:
         """See `Compound.run`."""
         parts = self.attempt_all(db)
         for number, part in enumerate(parts, 1):
@@ -101,7 +111,7 @@ class Transaction(Compound):
 
     steps: tuple[Command[Any], ...] = field(converter=_tuple)
 
-    def run(self, db: Store) -> Applied:
+    def run(self, db: Executor) -> Applied:
         """See `Compound.run`."""
         db.in_transaction = True
         try:

@@ -19,15 +19,13 @@ the same rules for a state machine with a single version (`StateMachine.version`
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 import attrs
 from attrs import frozen
 
 from catalog.store.command import Command
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
+from catalog.store.content import Store
 
 
 @frozen

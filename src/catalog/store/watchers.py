@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
-from catalog.store.content import KEY, PREFIX, Topic
+from catalog.store.topics import KEY, PREFIX, Topic
 
 Callback: TypeAlias = Callable[[], None]
 

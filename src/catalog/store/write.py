@@ -149,7 +149,7 @@ class Write(Request[Applied]):
 
     @property
     def command(self) -> Any:
-        """The command; in a received request, `None` until `Store.command_of` has decoded it."""
+        """The command; in a received request, `None` until the store has decoded it."""
         return self.entry.value
 
     @property

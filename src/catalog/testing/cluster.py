@@ -143,7 +143,7 @@ class Cluster:
         """Wait until exactly one running server leads, and return its node."""
 
         def find() -> RunningNode | None:
-            leaders = [server.node for server in self.servers if server.raft.is_leader]
+            leaders = [one for one in self.nodes.values() if one.raft and one.raft.is_leader]
             return leaders[0] if len(leaders) == 1 else None
 
         return await _until(find, "there is no leader")

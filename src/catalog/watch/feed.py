@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import cache
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from attrs import field, frozen
 
@@ -17,10 +17,8 @@ from catalog.rpc.codec import Deferred
 from catalog.rpc.needs import READ, Caller, Need
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import ChangeKind, RowChange
-from catalog.store.content import BaseTable, Topic
-
-if TYPE_CHECKING:
-    from catalog.store.store import Store
+from catalog.store.content import BaseTable, Store
+from catalog.store.topics import Topic
 
 Row = TypeVar("Row")
 

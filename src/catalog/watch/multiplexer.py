@@ -20,7 +20,7 @@ from catalog.rpc.codec import unpacked
 from catalog.rpc.errors import raised
 from catalog.rpc.request import Ask
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.content import Topic
+from catalog.store.topics import Topic
 from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
 from quorumkit.errors import first_error
 

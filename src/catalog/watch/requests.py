@@ -14,7 +14,7 @@ from catalog.rpc.errors import fault_of
 from catalog.rpc.needs import FILTERED, Caller, Need
 from catalog.rpc.request import Blocking, Push, Request, Streaming, request
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.content import Topic
+from catalog.store.topics import Topic
 from catalog.watch.feed import Delta, Feed
 
 

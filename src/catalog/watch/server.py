@@ -15,8 +15,8 @@ from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.errors import fault_of
 from catalog.rpc.request import PUSHES_MAX, answers
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.content import Topic
 from catalog.store.replica import Replica
+from catalog.store.topics import Topic
 from catalog.watch.feed import Delta, Feed
 from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
 from quorumkit.wakeup import Wakeup

@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 
 from catalog import Command, Consistency, Feature, Query, Store, Table
 from catalog.cluster.operator import Health
-from catalog.store.store import DIGEST_INLINE_BYTES_MAX
+from catalog.store.store import DIGEST_INLINE_BYTES_MAX, ReplicatedStore
 from catalog.testing import Cluster, open_cluster
 from tests.catalog.stores import write
 
@@ -109,7 +109,11 @@ async def test_a_release_with_another_index_and_order_of_fields_causes_no_alarm(
 
 def test_the_digest_depends_on_the_rows_and_not_on_a_restore():
     """So a restart causes no alarm."""
-    store, restored, other = Store([FEATURE]), Store([FEATURE]), Store([FEATURE])
+    store, restored, other = (
+        ReplicatedStore([FEATURE]),
+        ReplicatedStore([FEATURE]),
+        ReplicatedStore([FEATURE]),
+    )
     write(store, Put("a", "x"))
     write(other, Put("a", "y"))
     restored.restore(b"".join(store.snapshot()))

@@ -9,10 +9,11 @@ from uuid import UUID
 
 import pytest
 from attrs import evolve, frozen
-from catalog.extend import Refusal
 
 import catalog
 from catalog import Command, ConfigError, Feature, ProtocolError, Query, Store, Table
+from catalog.extend import Refusal
+from catalog.store.store import ReplicatedStore
 from catalog.store.write import encode
 from catalog.testing import open_cluster
 from tests.catalog.stores import write
@@ -66,7 +67,7 @@ def test_the_documented_types_arrive_unchanged():
     """Commands and rows are encoded in the same way."""
     made = datetime(2030, 1, 2, tzinfo=UTC)
     shard = Shard("a", 1, UUID(int=7), Decimal("1.10"), made, frozenset("xy"))
-    store = Store([FEATURE])
+    store = ReplicatedStore([FEATURE])
     (applied,) = write(store, Put(shard))
 
     assert shard == applied.value
@@ -100,12 +101,12 @@ def test_an_integer_key_is_refused_with_the_table():
 def test_a_wrong_declaration_is_refused_before_the_server_starts(changes, text):
     """Nothing is in the log then."""
     with pytest.raises(ConfigError, match=text):
-        Store([evolve(FEATURE, **changes)])
+        ReplicatedStore([evolve(FEATURE, **changes)])
 
 
 def test_a_result_of_the_wrong_class_undoes_the_command(caplog):
     """Its sender could not decode it, and would not know that the command took effect."""
-    store = Store([FEATURE])
+    store = ReplicatedStore([FEATURE])
     (applied,) = write(store, Count())
 
     assert (Refusal.FAILED, ()) == (applied.refusal, store[SHARDS].all())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog import CheckState, Node, ProtocolError, Service, Status, Store, TtlCheck
+from catalog import CheckState, Node, ProtocolError, Service, Status, TtlCheck
 from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
@@ -17,6 +17,7 @@ from catalog.features.services.commands import (
 from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
 from catalog.store.snapshot import parts_by_table
+from catalog.store.store import ReplicatedStore
 from catalog_agent.features.queries.table import SetQuery
 from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import FEATURES, Registry, write
@@ -83,7 +84,7 @@ def test_an_invalid_snapshot_is_refused(full: Registry, damage, text: str) -> No
 def test_a_table_that_the_server_lacks_is_not_dropped(full: Registry) -> None:
     """The snapshot is refused, with the name of the table."""
     with pytest.raises(ProtocolError, match="the table 'queries'"):
-        Store([one for one in FEATURES if one.name != "queries"]).restore(full.to_bytes())
+        ReplicatedStore([one for one in FEATURES if one.name != "queries"]).restore(full.to_bytes())
 
 
 def test_tools_read_a_snapshot_without_its_features(full: Registry) -> None:

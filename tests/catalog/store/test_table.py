@@ -7,11 +7,12 @@ from typing import Any, ClassVar
 
 import pytest
 from attrs import evolve, frozen, make_class
-from catalog.extend import Batch, ChangeKind, Refusal, RowChange
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog import Command, ConfigError, Feature, Query, Refuse, Store, Table, Transaction
+from catalog.extend import Batch, ChangeKind, Refusal, RowChange
+from catalog.store.store import ReplicatedStore
 from quorum import MachineFailed
 from tests.catalog.stores import tables_of, write
 
@@ -87,7 +88,7 @@ FEATURES = Feature("workers", [WORKERS], [Put, Delete], [Workers]), Feature("job
 @pytest.fixture
 def db() -> Store:
     """Two workers, written by the entries 1 and 2."""
-    store = Store(FEATURES)
+    store = ReplicatedStore(FEATURES)
     write(store, Put("w1", "a100"), Put("w2", "h100"))
     return store
 
@@ -100,7 +101,7 @@ def run(function: Callable[[Store], Any], *tables: Table[Any]) -> tuple[Store, A
         def apply(self, db: Store) -> Any:
             return function(db)
 
-    store = Store([*FEATURES, Feature("calls", tables, [Call])])
+    store = ReplicatedStore([*FEATURES, Feature("calls", tables, [Call])])
     return store, write(store, Call())[0]
 
 
@@ -157,7 +158,7 @@ def test_a_trigger_is_part_of_its_command(db: Store) -> None:
 
 def test_the_triggers_of_an_absent_feature_do_not_run() -> None:
     """It makes no difference that its module was imported."""
-    assert all(one.ok for one in write(Store(FEATURES[:1]), Put("w1"), Delete("w1")))
+    assert all(one.ok for one in write(ReplicatedStore(FEATURES[:1]), Put("w1"), Delete("w1")))
 
 
 def test_the_order_of_the_features_does_not_change_the_order_of_the_triggers() -> None:
@@ -209,7 +210,7 @@ def test_a_row_that_a_snapshot_could_not_restore_is_not_stored(row: Any) -> None
     store, applied = run(lambda db: (db[WORKERS].put(Worker("w1")), db[JOBS].put(row)))
 
     assert Refusal.FAILED == applied.refusal
-    assert tables_of(Store(FEATURES)) == tables_of(store)
+    assert tables_of(ReplicatedStore(FEATURES)) == tables_of(store)
 
 
 @pytest.mark.parametrize("error", [MemoryError(), OSError(28, "no space"), MachineFailed("x")])
@@ -257,9 +258,9 @@ class Later(Delete):
 )
 def test_conflicting_declarations_are_refused(feature: Feature, text: str) -> None:
     """The error comes before the server starts."""
-    Store([*FEATURES, Feature("x", [], [Later])])
+    ReplicatedStore([*FEATURES, Feature("x", [], [Later])])
     with pytest.raises(ConfigError, match=text):
-        Store([*FEATURES, feature])
+        ReplicatedStore([*FEATURES, feature])
 
 
 names, models = st.sampled_from("abc"), st.sampled_from(("", "x", "y"))
@@ -280,7 +281,7 @@ def test_indexes_and_changes_follow_the_rows(entries) -> None:
 
     A refused transaction leaves no trace, and a replica that is restored each time stays equal.
     """
-    db, restored = Store(FEATURES), Store(FEATURES)
+    db, restored = ReplicatedStore(FEATURES), ReplicatedStore(FEATURES)
     for kind, parts in entries:
         before, state = [db.find(query) for query in QUERIES], tables_of(db)
         (applied,) = write(db, kind(parts))

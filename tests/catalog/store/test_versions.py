@@ -8,7 +8,6 @@ import cbor2
 import pytest
 import trio
 from attrs import evolve, field, frozen
-from catalog.extend import Batch, Refusal, Write
 
 from catalog import (
     AgentFailed,
@@ -21,7 +20,9 @@ from catalog import (
     Store,
     Table,
 )
+from catalog.extend import Batch, Refusal, Write
 from catalog.rpc.codec import Encoded
+from catalog.store.store import ReplicatedStore
 from catalog.store.versions import RaiseVersions
 from catalog.testing import Cluster, open_cluster
 from quorum import MachineTooOld
@@ -202,7 +203,7 @@ async def test_an_entry_that_would_stop_the_servers_is_never_appended(
 )
 def test_a_server_stops_at_an_entry_that_it_does_not_know(entry):
     """If it skipped the entry, it would differ from the other servers for good."""
-    store = Store([FIRST])
+    store = ReplicatedStore([FIRST])
     with pytest.raises(MachineTooOld, match=r"log entry 2 .* nothing was skipped"):
         write(store, Add(1), entry, Add(1))
 
@@ -211,13 +212,13 @@ def test_a_server_stops_at_an_entry_that_it_does_not_know(entry):
 
 def test_a_version_is_never_lowered_and_is_part_of_the_snapshot():
     """A server without it cannot restore that snapshot."""
-    store, copy = Store([SECOND]), Store([SECOND])
+    store, copy = ReplicatedStore([SECOND]), ReplicatedStore([SECOND])
     write(store, RaiseVersions({"counters": 2}), RaiseVersions({"counters": 1}))
     copy.restore(b"".join(store.snapshot()))
 
     assert 2 == copy.version("counters")
     with pytest.raises(ProtocolError, match="version 2 of feature 'counters'"):
-        Store([FIRST]).restore(b"".join(store.snapshot()))
+        ReplicatedStore([FIRST]).restore(b"".join(store.snapshot()))
 
 
 @frozen

@@ -13,7 +13,7 @@ from catalog.features.services.checks import Status
 from catalog.features.services.commands import RegisterNode, RegisterService, SetNodeHealth
 from catalog.features.services.values import Node, Service
 from catalog.store.command import Applied
-from catalog.store.content import Topic
+from catalog.store.topics import Topic
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]

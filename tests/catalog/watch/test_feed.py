@@ -7,12 +7,13 @@ import asyncio
 import pytest
 import trio
 from attrs import evolve, frozen
-from catalog.extend import ChangeKind, RowChange
 
 from catalog import AgentConfig, Command, Feature, PermissionDenied, Store, Table, aio, blocking
+from catalog.extend import ChangeKind, RowChange
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import READ, Caller, Need
 from catalog.store import changes
+from catalog.store.store import ReplicatedStore
 from catalog.store.write import encode
 from catalog.testing import open_cluster
 from catalog.watch.feed import Feed
@@ -165,7 +166,7 @@ class Ann(Caller):
 
 def test_hidden_rows_never_reach_a_subscriber():
     """Not even their keys do; a row that becomes hidden leaves the copy, as it was before."""
-    db, copy = Store([LIBRARY]), LocalCopy(BOOKS)
+    db, copy = ReplicatedStore([LIBRARY]), LocalCopy(BOOKS)
     feed = Feed(db, BOOKS.topic())
 
     def after(command: Command[None]) -> list[tuple[ChangeKind, Book]]:
@@ -185,7 +186,7 @@ def test_hidden_rows_never_reach_a_subscriber():
 
 def test_a_table_without_a_rule_needs_the_permission_of_its_feature():
     """Access control fails closed."""
-    feed = Feed(Store([LIBRARY]), NOTES.topic())
+    feed = Feed(ReplicatedStore([LIBRARY]), NOTES.topic())
 
     assert (Need("feature", READ, "library"),) == feed.needs()
     with pytest.raises(PermissionDenied):

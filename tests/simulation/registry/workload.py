@@ -20,7 +20,7 @@ from attrs import define, field
 
 from catalog import Subscription
 from catalog.api import ScopedCatalog
-from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.errors import CatalogError, Unavailable
 from catalog.features.kv.queries import Get
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.values import KeyValue
@@ -29,6 +29,7 @@ from catalog.features.services.values import Change, Service, View
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Consistency
+from catalog.store.command import Refused
 from catalog.store.write import Write
 from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation

@@ -27,8 +27,9 @@ import trio
 from attrs import frozen
 
 from catalog.cluster.requests import Info
-from catalog.errors import CatalogError, ProtocolError, Refused
+from catalog.errors import CatalogError, ProtocolError
 from catalog.node.client import Registry
+from catalog.store.command import Refused
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot import parts_by_table
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk

@@ -27,7 +27,7 @@ from catalog.features.acl.saved_tokens import SavedTokens
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.features.acl.tables import SetToken
 from catalog.features.acl.values import ANONYMOUS, Token
-from catalog.node.feature import Guard
+from catalog.node.part import Guard
 from catalog.rpc.needs import OPEN, Caller
 from catalog.rpc.request import Answerer, Consistency, Handler, Handlers, Request, handlers_of
 from catalog.rpc.unchecked import evolve_unchecked

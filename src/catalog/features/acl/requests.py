@@ -21,7 +21,7 @@ from catalog.store.command import Applied
 from catalog.store.query import Query
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 QUESTIONS_MAX: Final = 64
 """Questions in one `Authorize`, as in Consul."""

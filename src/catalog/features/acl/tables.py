@@ -29,7 +29,7 @@ from catalog.store.command import Command, Refusal, Refuse, check_cas
 from catalog.store.table import Table
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 
 Named = TypeVar("Named", Policy, AccessRole)

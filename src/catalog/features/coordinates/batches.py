@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import frozen
 
-from catalog.errors import Busy, Refused
+from catalog.errors import Busy
 from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.rpc.needs import WRITE, need
 from catalog.rpc.request import Answerer, Request, answers, request
+from catalog.store.command import Refused
 from quorum import QuorumError
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ import trio
 from catalog.errors import CatalogError
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.values import Coordinate
-from catalog.node.feature import Part
+from catalog.node.part import Part
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode

@@ -24,7 +24,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Command, Refusal, Refuse, check_cas
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 # The codes of refusals.
 UNKNOWN_KEY: Final = "unknown key"

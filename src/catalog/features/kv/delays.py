@@ -18,7 +18,7 @@ from catalog.features.sessions.values import Behaviour, Session
 from catalog.store.content import BaseTable, Content
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 
 class LockDelays(Content[int]):

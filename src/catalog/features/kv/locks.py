@@ -33,7 +33,7 @@ import trio
 from attrs import evolve, frozen
 
 from catalog.cluster.requests import Info
-from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
+from catalog.errors import CatalogError, Indeterminate, SessionLost, Unavailable
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
     LOCKED,
@@ -54,7 +54,7 @@ from catalog.features.sessions.table import (
 )
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Ask, Consistency
-from catalog.store.command import Applied, Refusal
+from catalog.store.command import Applied, Refusal, Refused
 from catalog.store.query import Query
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write

@@ -15,7 +15,7 @@ from catalog.rpc.request import request
 from catalog.store.query import Query
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 
 @request(needs=need("key", READ, "key"))

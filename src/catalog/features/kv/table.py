@@ -28,21 +28,11 @@ from catalog.features.kv.values import KeyValue
 from catalog.rpc.needs import READ, Need
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import ChangeKind, RowChange
-from catalog.store.content import (
-    KEY,
-    PREFIX,
-    BaseTable,
-    Content,
-    Edit,
-    Group,
-    Groups,
-    in_parts,
-    net_changes,
-    rebased,
-)
+from catalog.store.content import BaseTable, Content, Edit, Groups, in_parts, net_changes, rebased
+from catalog.store.topics import KEY, PREFIX, Group
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 TOMBSTONES_MAX = 4096
 """The number of tombstones. More of them mean fewer answers without news, and slower lists."""

@@ -26,7 +26,6 @@ from catalog.errors import (
     NotRegistered,
     PermissionDenied,
     ProtocolError,
-    Refused,
 )
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.features.local.group_commit import GroupCommit
@@ -55,6 +54,7 @@ from catalog.features.services.limits import is_host_name
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import Node, NodeView, Service
 from catalog.rpc.request import Ask, answers
+from catalog.store.command import Refused
 from catalog.store.query import Reply
 
 if TYPE_CHECKING:

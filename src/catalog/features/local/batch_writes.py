@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 
-from catalog.errors import CatalogError, PermissionDenied, ProtocolError, Refused
+from catalog.errors import CatalogError, PermissionDenied, ProtocolError
 from catalog.features.local.difference import Change
 from catalog.rpc.request import Ask
-from catalog.store.command import Applied
+from catalog.store.command import Applied, Refused
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch
 from catalog.store.write import Write
 

@@ -14,6 +14,7 @@ import os
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
+from http.cookiejar import DefaultCookiePolicy
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import trio
@@ -64,8 +65,6 @@ class Clients:
         import httpx  # noqa: PLC0415 - an extra
 
         if (verify, http2) not in self._clients:
-            from http.cookiejar import DefaultCookiePolicy  # noqa: PLC0415 - slow import
-
             client = self._clients[verify, http2] = httpx.AsyncClient(
                 trust_env=False,  # the environment's proxies are not for local services
                 max_redirects=REDIRECTS_MAX,

@@ -23,7 +23,7 @@ from catalog.features.local.requests import Deregister, Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import RESTORED, node_of
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.node.statistics import Gauge
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
 
@@ -44,6 +44,8 @@ class Publishing(Part, ABC):
 
 class Registrar(Registrations):
     """The services and checks that are registered with this agent."""
+
+    local: LocalState
 
     def __init__(self, node: RunningNode) -> None:
         config = node.config

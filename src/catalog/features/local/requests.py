@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -21,19 +22,32 @@ from catalog.limits import (
     clip,
     seconds,
 )
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.rpc.needs import FILTERED, READ, WRITE, Caller, Need
 from catalog.rpc.request import Answerer, Request, request
 
 if TYPE_CHECKING:
-    from catalog.features.local.registrations import LocalState
     from catalog.node.running import RunningNode
+
+
+class Registered(Protocol):
+    """The part of `LocalState` that translates the IDs in requests to names of services."""
+
+    @property
+    def states(self) -> Mapping[str, CheckState]:
+        """The state of each check, by ID."""
+
+    def service(self, service_id: str) -> Service | None:
+        """Return the service with an ID, or `None`."""
+
+    def owner(self, check_id: str) -> str:
+        """Return the ID of the service of a check; empty for a check of the node."""
 
 
 class Registrations(Part):
     """The part in which the permissions for these requests look up IDs."""
 
-    local: LocalState
+    local: Registered
 
 
 def _name_of(node: RunningNode, service_id: str) -> str | None:

@@ -33,7 +33,7 @@ from catalog.store.command import Command, Refusal, Refuse, check_cas
 from catalog.store.content import written
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 UNKNOWN_NODE: Final = "unknown node"
 UNKNOWN_SERVICE: Final = "unknown service"

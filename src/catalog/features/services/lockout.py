@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from catalog.cluster.requests import ChangeKeyring, refuse_lockout
 from catalog.features.services.queries import Nodes
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.rpc.request import Consistency, Handler, Request
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.query import Query, Reply
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 
 OnNode = TypeVar("OnNode", Instance, NodeView, NodeCheck)

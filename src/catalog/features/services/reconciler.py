@@ -18,7 +18,7 @@ from catalog.features.services.protection import EvictionGuard
 from catalog.features.services.reconcile import RESTORED, SERVERS, MemberView, node_of, reconcile
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import NodeView
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.store.command import Command
 from catalog.store.transactions import batches
 

@@ -9,7 +9,7 @@ from attrs import Factory, define, field, frozen
 from catalog.features.services.spellings import Spellings
 from catalog.features.services.values import CheckState, Instance, NodeCheck, NodeView, Service
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.content import Group
+from catalog.store.topics import Group
 
 NODE = ""
 """The owner of checks that belong to the node, and not to a service."""

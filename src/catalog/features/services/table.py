@@ -40,20 +40,11 @@ from catalog.features.services.values import (
 from catalog.rpc.needs import READ, Need
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import ChangeKind, ChangeLog, RowChange
-from catalog.store.content import (
-    ALL,
-    BaseTable,
-    Content,
-    Edit,
-    Group,
-    Indexes,
-    Topic,
-    net_changes,
-    rebased,
-)
+from catalog.store.content import BaseTable, Content, Edit, Indexes, net_changes, rebased
+from catalog.store.topics import ALL, Group, Topic
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 BY_SERVICE: Final = "service"
 """The index of instances by the name of their service."""

@@ -14,7 +14,7 @@ import trio
 from catalog.features.sessions.leases import SessionClock
 from catalog.features.sessions.table import SESSION_TABLE, ExpireSession, RenewSession
 from catalog.features.sessions.values import Session
-from catalog.node.feature import Part
+from catalog.node.part import Part
 from catalog.rpc.request import answers
 from catalog.store.transactions import batches
 

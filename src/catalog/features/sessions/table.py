@@ -28,7 +28,7 @@ from catalog.store.query import Query
 from catalog.store.table import Table
 
 if TYPE_CHECKING:
-    from catalog.store.store import Store
+    from catalog.store.content import Store
 
 
 UNKNOWN_SESSION: Final = "unknown session"

@@ -20,7 +20,7 @@ from catalog.features.kv.queries import Get
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.queries import Lookup
 from catalog.store.changes import ChangeKind
-from catalog.store.content import PREFIX
+from catalog.store.topics import PREFIX
 from catalog.testing import open_cluster
 from catalog.watch.feed import Feed
 from catalog.watch.multiplexer import Direct, Multiplexer

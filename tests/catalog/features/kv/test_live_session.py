@@ -12,12 +12,13 @@ from attrs import evolve
 
 from catalog import api
 from catalog.cluster.requests import AgentInfo, Info, Role
-from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
+from catalog.errors import Indeterminate, NoLeader, SessionLost
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import RegisterCheck, RegisterNode, SetNodeHealth
 from catalog.features.services.values import CheckState, Node
 from catalog.features.sessions.table import DestroySession, RenewSession
+from catalog.store.command import Refused
 from catalog.store.query import Query, Reply
 from catalog.store.transactions import Batch
 from catalog.store.write import Write

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from catalog.extend import ChangeKind, RowChange
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog import Node
+from catalog.extend import ChangeKind, RowChange
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
 from catalog.features.kv.table import KEY_TABLE, TOMBSTONE_MS, TOMBSTONES_MAX, KeyTable, Tombstone
 from catalog.features.kv.values import KeyValue
@@ -17,7 +17,7 @@ from catalog.features.services.commands import RegisterNode
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.store.command import Command, Refusal
-from catalog.store.content import KEY, PREFIX
+from catalog.store.topics import KEY, PREFIX
 from tests.catalog.stores import Registry, commit, registry_of, tables_of, undone, write
 
 

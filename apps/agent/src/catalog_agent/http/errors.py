@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from catalog.extend import Refusal
-
 from catalog.errors import (
     AccessDisabled,
     Busy,
@@ -20,9 +18,10 @@ from catalog.errors import (
     NoServers,
     NotRegistered,
     PermissionDenied,
-    Refused,
     ServersNeeded,
 )
+from catalog.extend import Refusal
+from catalog.store.command import Refused
 
 NO_LEADER: Final = "No cluster leader"
 """Consul's clients look for these words, and for the next ones."""

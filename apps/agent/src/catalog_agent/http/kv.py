@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from catalog.extend import Refusal
-
 from catalog import Command
-from catalog.errors import Refused
+from catalog.extend import Refusal
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
     LOCKED,
@@ -21,6 +19,7 @@ from catalog.features.kv.commands import (
 from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.kv.values import VALUE_BYTES_MAX
 from catalog.features.sessions.table import UNKNOWN_SESSION
+from catalog.store.command import Refused
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import Call
 from catalog_agent.http.errors import HttpError

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from attrs import evolve, has
-from catalog.extend import Write
 
 from catalog import Applied, Command, Consistency, Query, Reply
-from catalog.errors import Refused
+from catalog.extend import Write
 from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Refused
 from catalog_agent.features.queries.requests import ExecuteQuery
 from catalog_agent.filters import Fields, parse_filter
 from catalog_agent.http.endpoint import Call

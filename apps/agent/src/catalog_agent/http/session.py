@@ -8,7 +8,6 @@ from typing import Any, Final
 import trio
 
 from catalog.cluster.requests import Info
-from catalog.errors import Refused
 from catalog.features.kv.locks import SETTLE_SECONDS
 from catalog.features.services.commands import UNKNOWN_NODE
 from catalog.features.sessions.table import (
@@ -19,6 +18,7 @@ from catalog.features.sessions.table import (
     Sessions,
 )
 from catalog.features.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, Session
+from catalog.store.command import Refused
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import Call

@@ -15,9 +15,9 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from attrs import frozen
-from catalog.extend import BaseTable, Content
 
 from catalog import Command
+from catalog.extend import BaseTable, Content
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.table import SERVICE_TABLE
@@ -25,7 +25,6 @@ from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.table import SESSION_TABLE, ExpireSession
 from catalog.features.sessions.values import Session
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.transactions import parts_of
 from catalog_agent.features.history.causes import describe_instance, describe_node
 from catalog_agent.features.history.values import (
     HistoryEvent,
@@ -345,7 +344,7 @@ def _record_locks(db: Store, changes: list[tuple[Any, Any]]) -> None:
 
 def _ttl_if_expired(db: Store, session: str) -> float | None:
     """Return the TTL of a session if the current entry ends it for that reason."""
-    for command in parts_of(db.command) if db.command else ():
+    for command in db.commands:
         if isinstance(command, ExpireSession) and command.session == session:
             return command.ttl
     return None
