@@ -61,7 +61,7 @@ def test_a_process_that_runs_it_loads_no_feature():
 
     assert done.returncode == 0, done.stderr
     modules = done.stdout.splitlines()[-1].split()
-    above = ("catalog.features", "catalog.standard", "catalog.api", "catalog_agent")
+    above = ("catalog.features", "catalog.standard", "catalog.api")
     assert "catalog.node.running" in modules
     assert [] == [name for name in modules if name.startswith(above)]
 

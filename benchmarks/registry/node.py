@@ -22,13 +22,13 @@ from typing import Any
 
 import trio
 
-import catalog
 from benchmarks.node import Load, read_commands, say
 from catalog import Agent, AgentConfig, Consistency
 from catalog_agent.cli.memory import keep_trimming, tune_collector
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
+from catalog_agent.registry import open_agent
 
 VALUE = b"v" * 128
 KEYS = 1000
@@ -85,7 +85,7 @@ async def serve(options: argparse.Namespace) -> None:
     """Run the agent, and Consul's HTTP API if that was asked for."""
     config = configured(options)
     async with AsyncExitStack() as stack:
-        agent = await stack.enter_async_context(catalog.open_catalog(config))
+        agent = await stack.enter_async_context(open_agent(config))
         nursery = await stack.enter_async_context(trio.open_nursery())
         if options.http:
             port = options.http.split(",")[options.id]

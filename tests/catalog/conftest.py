@@ -80,9 +80,15 @@ class Agents:
 
 
 @pytest.fixture
-async def agents(nursery: trio.Nursery, tmp_path: Path) -> Agents:
+def added_features() -> Sequence[Feature]:
+    """The features of agents and stores besides the standard ones. An application replaces it."""
+    return ()
+
+
+@pytest.fixture
+async def agents(nursery: trio.Nursery, tmp_path: Path, added_features) -> Agents:
     """A factory for agents, which are stopped at the end of the test."""
-    return Agents(nursery, tmp_path)
+    return Agents(nursery, tmp_path, added_features)
 
 
 @pytest.fixture
@@ -104,9 +110,9 @@ def unused_address() -> str:
 
 
 @pytest.fixture
-def registry() -> Registry:
+def registry(added_features) -> Registry:
     """An empty registry."""
-    return Registry()
+    return Registry((*stores.FEATURES, *added_features))
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from attrs import frozen
 
 from catalog import Command, Feature, Query, Table
 from catalog.testing import open_cluster
-from catalog_agent import snapshots
+from tests.catalog.backups import restore, save
 
 
 @frozen
@@ -56,11 +56,6 @@ def leasing(*work):
     return Feature("leasing", [LEASES], [Grant, Expire], [Written], on_leader=work)
 
 
-async def save(node) -> bytes:
-    """Return a backup."""
-    return b"".join([part async for part in snapshots.save(node)])
-
-
 async def test_a_row_expires_after_its_remaining_time_in_a_younger_cluster(autojump_clock):
     """It does not stay for as long as the old cluster had run."""
     async with open_cluster(leasing(), servers=1, clients=0) as old:
@@ -68,7 +63,7 @@ async def test_a_row_expires_after_its_remaining_time_in_a_younger_cluster(autoj
         await old.nodes["s1"].do(Grant("a"))
         backup = await save(old.nodes["s1"])
     async with open_cluster(leasing(), servers=1, clients=0) as new:
-        await snapshots.restore(new.nodes["s1"], backup)
+        await restore(new.nodes["s1"], backup)
         for seconds, expired in ((9, ()), (2, ("a",))):
             await trio.sleep(seconds)
             assert expired == await new.nodes["s1"].do(Expire())
@@ -79,7 +74,7 @@ async def test_a_secondary_index_follows_the_new_log_indexes(autojump_clock):
     async with open_cluster(leasing(), servers=1, clients=0) as cluster:
         node = cluster.nodes["s1"]
         lease = await node.do(Grant("a"))
-        index = await snapshots.restore(node, await save(node))
+        index = await restore(node, await save(node))
         assert () == await node.read(Written(lease.modify_index))
         assert ["a"] == [one.name for one in await node.read(Written(index))]
 
@@ -94,6 +89,6 @@ async def test_the_work_of_the_leader_runs_again(autojump_clock):
     async with open_cluster(leasing(work), servers=1, clients=0) as cluster:
         node = cluster.nodes["s1"]
         await trio.sleep(1)
-        index = await snapshots.restore(node, await save(node))
+        index = await restore(node, await save(node))
         await trio.sleep(1)
         assert index == seen[-1]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import sqlite3
 import zlib
 from contextlib import closing
@@ -13,7 +12,6 @@ import pytest
 import catalog
 import quorum
 import rumor
-from catalog_agent import snapshots
 from quorum import backup
 from quorum.cli.app import main
 from quorum.storage.record_format import ChainEnd, pack_record
@@ -113,13 +111,6 @@ async def test_an_agent_refuses_a_later_file(release, name, old, new):
         async with catalog.open_catalog(settings_of(release, "s1")):
             pass
     assert before == files_in(directory)
-
-
-@pytest.mark.parametrize("pack", [bytes, gzip.compress])
-def test_a_later_snapshot_of_the_registry_is_refused(pack):
-    """It may be compressed."""
-    with pytest.raises(catalog.ProtocolError, match=LATER):
-        snapshots.unpack(pack(b"catalog-snapshot/99\n"))
 
 
 async def test_a_member_refuses_a_later_snapshot(release):

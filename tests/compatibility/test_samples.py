@@ -11,7 +11,6 @@ import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.rpc.frames import Frame
-from catalog_agent import snapshots
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
@@ -64,15 +63,6 @@ async def test_agents_continue_from_their_data_directories(release):
             await agent.deregister("web")
             await server.deregister("db")
             assert {"web", "db"}.isdisjoint(await agent.services())
-
-
-@pytest.mark.long
-async def test_a_saved_registry_is_restored(release):
-    """The file is that of `catalog snapshot save`."""
-    async with catalog.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as agent:
-        await agent.wait_leader()
-        await snapshots.restore(agent, (release / "catalog-snapshot").read_bytes())
-        assert ["after", "before", "lock"] == [*await agent.keys("")]
 
 
 def test_an_agent_reads_its_gossip_keys_and_members(release):

@@ -20,7 +20,6 @@ import catalog
 import quorum
 import rumor
 from catalog.cluster.requests import ChangeKeyring, KeyAction
-from catalog_agent import snapshots
 from quorum.batteries import Dict
 from quorum.sqlite import Database
 from rumor.trio.memory import MemoryNetwork
@@ -98,7 +97,7 @@ async def write_quorum(folder: Path) -> None:
 
 
 async def write_catalog(folder: Path) -> None:
-    """Write the data directories of a server and a client agent, and a file to restore."""
+    """Write the data directories of a server and a client agent."""
     async with catalog.open_catalog(settings_of(folder, "s1")) as server:
         await server.wait_leader()
         async with catalog.open_catalog(settings_of(folder, "c1", join=[server.address])) as client:
@@ -110,8 +109,6 @@ async def write_catalog(folder: Path) -> None:
             await client.put("after", b"in the journal")
             await server.register(catalog.Service("db", port=5432), keep=True)
             await server.ask(ChangeKeyring(KeyAction.INSTALL, SECOND_KEY))
-            parts = [part async for part in snapshots.save(server)]
-    (folder / "catalog-snapshot").write_bytes(b"".join(parts))
 
 
 async def write_gossip(folder: Path) -> None:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from catalog.extend import Guard
-
 from catalog import Command
+from catalog.extend import Guard
 from catalog.features.acl.authorizer import CheckedCaller
 from catalog.features.acl.control import ServerGuard
 from catalog.features.acl.permissions import Permissions
@@ -109,12 +108,6 @@ LASTING = "tests/catalog/features/acl/test_lasting_requests.py::test_"
 def copy_outlives_its_permissions(patch):
     """A subscriber keeps the rows that its token may no longer read."""
     patch.setattr(CheckedCaller, "fingerprint", 0)
-
-
-@broken(Named(f"{LASTING}the_log_stream_ends_with_its_permission[token]"))
-def log_stream_checked_once(patch):
-    """The stream of the log goes on after its token has ended."""
-    patch.setattr("catalog_agent.http.monitor._while_permitted", lambda _, lines: lines)
 
 
 @broken(

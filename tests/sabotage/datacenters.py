@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import evolve
 
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
@@ -14,11 +13,9 @@ from catalog.features.kv.queries import Get
 from catalog.node.client import Scoped
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
-from catalog.rpc.request import Answerer
 from catalog.store.write import Write
 from catalog.wan.pool import Pool
 from catalog.watch.requests import Watch
-from catalog_agent.features.queries import failover
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken
 
@@ -44,19 +41,6 @@ def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Dispatcher, "is_elsewhere", lambda *_: False)
 
 
-@broken(across("Crosstalk"))
-def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
-    """An agent fires an event for another data centre locally."""
-    is_elsewhere = Dispatcher.is_elsewhere
-    patch.setattr(
-        Dispatcher,
-        "is_elsewhere",
-        lambda dispatcher, request: (
-            request.ANSWERER is not Answerer.AGENT and is_elsewhere(dispatcher, request)
-        ),
-    )
-
-
 @broken(across("Copy|Order|Convergence|Age|Exception"))
 def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
     """A subscription to another data centre continues in the local one."""
@@ -68,20 +52,6 @@ def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
         return await ask(catalog, request)
 
     patch.setattr(Scoped, "ask", sabotaged)
-
-
-@broken(across("Crosstalk"))
-def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
-    """A query reports remote instances as local."""
-    execute = failover.execute
-
-    async def sabotaged(request: Any, **options: Any) -> Any:
-        reply = await execute(request, **options)
-        if reply.value is None:
-            return reply
-        return evolve(reply, value=evolve(reply.value, datacenter=options["datacenter"]))
-
-    patch.setattr(failover, "execute", sabotaged)
 
 
 # --- forwarding ---
@@ -131,12 +101,3 @@ def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
         await trio.sleep_forever()
 
     patch.setattr(Pool, "_bridge", sabotaged)
-
-
-# --- prepared queries -------------------------------------------------------------------------
-
-
-@broken(across("Failover"))
-def failover_not_followed(patch: pytest.MonkeyPatch) -> None:
-    """A prepared query ignores its failover settings."""
-    patch.setattr(failover, "candidates", lambda *_: [])

@@ -6,7 +6,6 @@ simulator must detect each of them. `datacenters` has the rows about several dat
 
 from __future__ import annotations
 
-import ssl
 import sys
 from collections.abc import Iterator
 from math import inf
@@ -291,39 +290,6 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/features/acl/test_monitoring.py::test_hidden_items_are_neither_listed_nor_counted",
-        rows="tests.sabotage.registry",
-    )
-)
-def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
-    """The history shows events of services and keys that the caller may not read."""
-    patch.setattr("catalog_agent.features.history.requests.is_visible", lambda *_: True)
-
-
-@broken(
-    Named(
-        "apps/agent/tests/http/test_ports.py::test_other_addresses_check_the_host_only_on_request",
-        rows="tests.sabotage.registry",
-    )
-)
-def host_not_checked(patch: pytest.MonkeyPatch) -> None:
-    """The HTTP port accepts any `Host`, so a web page can use it under its own domain name."""
-    patch.setattr("catalog_agent.http.guard.Guard._is_own", lambda *_: True)
-
-
-@broken(
-    Named(
-        "apps/agent/tests/http/test_ports.py::test_https_can_require_client_certificates",
-        rows="tests.sabotage.registry",
-    )
-)
-def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
-    """HTTPS asks for a client certificate, but also accepts clients without one."""
-    patch.setattr(ssl, "CERT_REQUIRED", ssl.CERT_OPTIONAL)
-
-
-@broken(
-    Named(
         "tests/catalog/test_shared_reads.py::test_readers_share_a_read_and_take_turns",
         rows="tests.sabotage.registry",
     )
@@ -331,20 +297,6 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
     patch.setattr("catalog.rpc.turns.TURNS_PER_ROUND", sys.maxsize)
-
-
-@broken(
-    Named(
-        "apps/agent/tests/http/test_encodings.py::test_cached_responses_equal_uncached_ones",
-        rows="tests.sabotage.registry",
-    )
-)
-def encoding_of_another_value(patch: pytest.MonkeyPatch) -> None:
-    """A response is kept by its URL and token, whatever the read returns."""
-    patch.setattr(
-        "catalog_agent.http.encodings.Encodings._find",
-        lambda self, key, _value: self._entries.get(key, (None, None))[1],
-    )
 
 
 @broken(

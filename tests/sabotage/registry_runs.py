@@ -10,6 +10,7 @@ from attrs import frozen
 from tests.sabotage.rows import Row, Verdict
 from tests.simulation.registry import Report, run
 from tests.simulation.registry.wan import federation
+from tests.simulation.registry.wan.workload import WanWorkload
 
 __all__ = ["RegistryRuns"]
 
@@ -27,6 +28,8 @@ class RegistryRuns:
     first: int = 0
     """The first seed. Rows that need a rare mix of faults begin near a seed that has it."""
     datacenters: int = 1
+    users: type[WanWorkload] = WanWorkload
+    """The users of several data centres."""
 
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
@@ -44,4 +47,4 @@ class RegistryRuns:
         """Run one seed."""
         if self.datacenters == 1:
             return run(seed, seconds=SECONDS)
-        return federation.run(seed, datacenters=self.datacenters, seconds=SECONDS)
+        return federation.run(seed, datacenters=self.datacenters, seconds=SECONDS, users=self.users)

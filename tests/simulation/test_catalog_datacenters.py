@@ -15,9 +15,6 @@ from tests.simulation.registry.wan.traffic import measure
 MUST_HAPPEN = (
     "answers expected: Autonomy",
     "changes told",
-    "events heard",
-    "found elsewhere",
-    "found here",
     "writes from afar: done",
 )
 

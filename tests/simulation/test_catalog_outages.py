@@ -1,4 +1,4 @@
-"""Lookups, subscriptions and DNS give right answers while servers and data centres are away."""
+"""Lookups and subscriptions give right answers while servers and data centres are away."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ def test_answers_are_right_during_outages(seed: int, datacenters: int) -> None:
     """Some requests fail meanwhile, which shows that the outages are felt."""
     report = outages.run(seed, datacenters=datacenters)
     assert [] == list(report.violations)
-    assert report.counts["DNS: failed"]
     assert report.counts["lookup: failed"]
 
 

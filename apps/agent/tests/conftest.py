@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+from collections.abc import Sequence
 
 import pytest
-import trio
 
+from catalog import Feature
 from catalog_agent.registry import FEATURES
-from tests.catalog.conftest import Agents, eventually, issue, registry, unused_address, write
+from tests.catalog.conftest import agents, eventually, issue, registry, unused_address, write
 
-__all__ = ["eventually", "issue", "registry", "unused_address", "write"]
+__all__ = ["agents", "eventually", "issue", "registry", "unused_address", "write"]
 
 
 @pytest.fixture
-async def agents(nursery: trio.Nursery, tmp_path: Path) -> Agents:
-    """A factory for agents, which are stopped at the end of the test."""
-    return Agents(nursery, tmp_path, FEATURES)
+def added_features() -> Sequence[Feature]:
+    """The agent's features."""
+    return FEATURES

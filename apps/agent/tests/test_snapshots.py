@@ -7,11 +7,13 @@ import json
 from hashlib import sha256
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from catalog import Service
 from catalog.errors import ProtocolError
-from catalog_agent.snapshots import MARK, Saved, unpack
+from catalog_agent.snapshots import MARK, Saved, restore, save, unpack
 
 IMAGE = b"the image"
 HEAD = {
@@ -69,3 +71,42 @@ def test_no_flipped_byte_changes_the_image(at, flip):
         assert IMAGE == unpack(bytes(data)).image
     except ProtocolError:
         return
+
+
+PATIENCE = 40.0
+
+
+async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(agents, eventually):
+    """A client agent saves it in chunks. It is restored in a cluster with a shorter log."""
+    first = await agents.start("a", server=True, bootstrap_expect=1)
+    big = bytes(300_000)
+    for number in range(5):
+        await first.put(f"key/{number}", big)
+    for _ in range(30):
+        index = await first.put("counter", b"")
+    data = b"".join([piece async for piece in save(first)])
+    assert len(data) > 5 * len(big)
+
+    servers = await agents.start_three(cluster="other")
+    client = await agents.start("c1", join=[servers["s2"].address], cluster="other")
+    await client.register(Service("web"))
+    async with servers["s3"].subscribe("web") as web:
+        await anext(web)
+        with trio.fail_after(PATIENCE):
+            at = await restore(client, data)
+            assert at < index
+
+            async def is_back() -> bool:
+                keys = [await server.keys() for server in servers.values()]
+                return keys == [("counter", *(f"key/{n}" for n in range(5)))] * 3
+
+            await eventually(is_back)
+            await client.register(Service("web", "web-2"))
+
+            async def is_followed() -> bool:
+                return "web-2" in [one.service.id for one in web.view.instances]
+
+            await eventually(is_followed)
+    found = await client.get("key/1")
+    assert found is not None
+    assert (big, at) == (found.value, found.modify_index)

@@ -76,7 +76,7 @@ def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
 @pytest.mark.long
 def test_a_client_agent_does_not_load_raft():
     """That would be a sixth of the time of its start."""
-    code = "import sys, catalog.standard, catalog_agent.http.app; print(*sys.modules)"
+    code = "import sys, catalog.standard; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
     assert [] == [one for one in loaded if one.startswith(("quorum.core", "quorum.trio"))]

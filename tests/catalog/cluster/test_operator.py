@@ -11,9 +11,6 @@ from catalog.features.kv.commands import Acquire
 from catalog.features.sessions.table import CreateSession, RenewSession
 from catalog.features.sessions.values import Session
 from catalog.store.write import Write
-from catalog_agent.snapshots import restore, save
-
-PATIENCE = 40.0
 
 
 async def held(agent, *, ttl):
@@ -63,39 +60,3 @@ async def test_a_session_without_ttl_lasts(agents):
 
     assert session == (await agent.ask(RenewSession(session))).id
     assert await agent.ask(RenewSession("nobody")) is None
-
-
-async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(agents, eventually):
-    """A client agent saves it in chunks. It is restored in a cluster with a shorter log."""
-    first = await agents.start("a", server=True, bootstrap_expect=1)
-    big = bytes(300_000)
-    for number in range(5):
-        await first.put(f"key/{number}", big)
-    for _ in range(30):
-        index = await first.put("counter", b"")
-    data = b"".join([piece async for piece in save(first)])
-    assert len(data) > 5 * len(big)
-
-    servers = await agents.start_three(cluster="other")
-    client = await agents.start("c1", join=[servers["s2"].address], cluster="other")
-    await client.register(Service("web"))
-    async with servers["s3"].subscribe("web") as web:
-        await anext(web)
-        with trio.fail_after(PATIENCE):
-            at = await restore(client, data)
-            assert at < index
-
-            async def is_back() -> bool:
-                keys = [await server.keys() for server in servers.values()]
-                return keys == [("counter", *(f"key/{n}" for n in range(5)))] * 3
-
-            await eventually(is_back)
-            await client.register(Service("web", "web-2"))
-
-            async def is_followed() -> bool:
-                return "web-2" in [one.service.id for one in web.view.instances]
-
-            await eventually(is_followed)
-    found = await client.get("key/1")
-    assert found is not None
-    assert (big, at) == (found.value, found.modify_index)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from math import inf
 
 import pytest
-from catalog.extend import Access
 
 from catalog.cluster.operator import (
     AddServer,
@@ -41,6 +40,7 @@ from catalog.cluster.requests import (
 )
 from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.errors import ProtocolError
+from catalog.extend import Access
 from catalog.features.acl.requests import (
     AgentToken,
     Authorize,
@@ -106,25 +106,6 @@ from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.feed import Delta
 from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
-from catalog_agent.features.events.requests import Event, EventList, Events, FireEvent
-from catalog_agent.features.history.requests import (
-    History,
-    InstancesAt,
-    LockHolder,
-    LockHolders,
-    Overview,
-    OverviewReport,
-    ReportAgent,
-)
-from catalog_agent.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
-from catalog_agent.features.queries.requests import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
-    Queries,
-    RunQuery,
-)
-from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService
 from rumor.core.coordinates import ORIGIN
 from tests.catalog.standard import REQUESTS
 
@@ -136,12 +117,10 @@ NODE = Node("n", "h")
 WEB = Service("web", checks=[TtlCheck(5)])
 STATE = CheckState("c", Status.WARNING, "slow")
 SESSION = Session("s", "n", ttl=10)
-QUERY = PreparedQuery("q", QueryService("web"), "w")
 KEY = KeyValue("k", b"v", 1, 2, 3, 4, "s")
 STALE = Consistency.STALE
 COORDINATE = Coordinate("n", (0.0, 1.0))
 MEMBER = Member("n", "h:1", Role.CLIENT, "dc1", MemberHealth.LEFT, {"a": "b"})
-EVENT = Event("id", "deploy", b"v2", "", "web", "", 3)
 HEALTH = ServerHealth("s", "h:1", "alive", True, True, False, True, 1.0, None, 7, None)
 
 EXAMPLES = [
@@ -173,11 +152,6 @@ EXAMPLES = [
     (IsDelayed("k"), Reply(True, 3)),
     (Sessions("n"), Reply((SESSION,), 3)),
     (GetSession("s"), Reply(SESSION, 3)),
-    (Queries(), Reply((QUERY,), 3)),
-    (GetQuery("q"), Reply(QUERY, 3)),
-    (ExecuteQuery("w", near="n"), Reply(QueryResult(QUERY, (), "n", "dc2", 1), 3)),
-    (ExplainQuery("w"), Reply(QUERY, 3)),
-    (RunQuery(QueryService("w"), datacenter="dc2"), Reply((), 3)),
     (Coordinates(), Reply((COORDINATE,), 3)),
     (Register(WEB, keep=False), 7),
     (Drain("web", False), 7),
@@ -204,8 +178,6 @@ EXAMPLES = [
     (Reload(), ("log_level is debug",)),
     (Metrics(), "# HELP"),
     (ChangeKeyring(KeyAction.USE, bytes(32), True), KeysReport(3, {"a": 3}, {"a": 2}, ("n",))),
-    (FireEvent("deploy", b"v2", service="web"), EVENT),
-    (Events("deploy", 3, 5.0), EventList((EVENT,), 4)),
     (AddServer("s", "digest"), Admission("digest", 3)),
     (Peers(STALE), PeersReport(7, (Peer("s", "h:1", True, False),))),
     (RemovePeer("s"), 8),
@@ -227,11 +199,6 @@ EXAMPLES = [
     (ResolveToken(valid_in="dc2", acl_token="secret"), ResolvedToken(TOKEN, (POLICY,), (ROLE,))),
     (Authorize((Question("key", Access.LIST, "a"),)), (Verdict(False, "denied"),)),
     (SetAgentToken(AgentToken.DNS, "secret"), None),
-    (History(kind=HistoryKind.NODE), Reply((HistoryEvent(1, 1, 5, HistoryKind.NODE, "x"),), 1)),
-    (InstancesAt(5), Reply((PastInstance("web", "w", "n", "h", 80, Status.PASSING),), 1)),
-    (Overview("v"), OverviewReport("w", "dc1", 5, None, 1, (), (), (), (), None, operator=True)),
-    (LockHolders(), (LockHolder("k", Session("s", "n"), 5, None),)),
-    (ReportAgent("n", 5, (Problem("disk", Status.WARNING, "full"),)), True),
 ]
 
 
@@ -256,7 +223,6 @@ def test_few_requests_may_not_be_repeated():
         RestoreChunk,
         RemovePeer,
         TransferLeadership,
-        FireEvent,
         Leave,
         Hold,  # its sender must learn of a lost connection
     } == {one for one in REQUESTS if not one.REPEATABLE}

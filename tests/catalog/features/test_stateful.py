@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from catalog import Feature
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.kv.commands import (
@@ -41,14 +43,12 @@ from catalog.features.sessions.table import CreateSession, DestroySession, GetSe
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.store.command import Applied, Command
 from catalog.store.query import Query
+from catalog.store.schema import Schema
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog.watch.local_copy import LocalCopy
-from catalog_agent.features.queries.requests import GetQuery
-from catalog_agent.features.queries.table import DeleteQuery, SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from quorum.core.messages import Entries
-from tests.catalog.stores import Registry, decode
+from tests.catalog.stores import FEATURES, Registry
 
 pytestmark = pytest.mark.long
 
@@ -71,10 +71,7 @@ READS: tuple[Query[Any], ...] = (
     Nodes(instances=False),
     Coordinates(),
     Services(),
-    GetQuery("q"),
 )
-COARSE = (Services, GetQuery)
-"""Reads that wake a little more often than their answer changes."""
 
 nodes = st.sampled_from(NODES)
 statuses = st.sampled_from(Status)
@@ -113,16 +110,6 @@ catalog_operations: st.SearchStrategy[Command[Any]] = st.one_of(
             lambda one: [one]
         ),
     ),
-    st.builds(
-        SetQuery,
-        st.builds(
-            PreparedQuery,
-            st.just("q"),
-            st.builds(QueryService, st.sampled_from(NAMES)),
-            session=st.sampled_from(("", *SESSIONS)),
-        ),
-    ),
-    st.just(DeleteQuery("q")),
 )
 key_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(
@@ -146,23 +133,27 @@ key_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(DeleteKey, st.sampled_from(("", "a", "a/", "zz")), recurse=st.just(True)),
 )
 operations = catalog_operations | key_operations
-steps = st.one_of(
-    operations,
-    operations,
-    st.builds(ReadKey, keys, st.booleans()),
-    st.builds(ExpectIndex, keys, st.integers(0, 40)),
-    st.builds(ExpectHolder, keys, sessions),
-    st.builds(ExpectAbsent, keys),
-)
-commands: st.SearchStrategy[Command[Any]] = st.one_of(
-    operations,
-    operations,
-    st.builds(Batch, st.lists(operations, min_size=1, max_size=4)),
-    st.builds(Transaction, st.lists(steps, min_size=1, max_size=4)),
-)
-payloads = commands.map(encode)
 pauses = st.sampled_from((0, 0, 1, 500, 1000, 60_000, 15 * 60_000))
 """Milliseconds of cluster time between two entries."""
+
+
+def runs_of(operations: st.SearchStrategy[Command[Any]]) -> st.SearchStrategy[Any]:
+    """Draw entries with these operations, alone and in batches and transactions."""
+    steps = st.one_of(
+        operations,
+        operations,
+        st.builds(ReadKey, keys, st.booleans()),
+        st.builds(ExpectIndex, keys, st.integers(0, 40)),
+        st.builds(ExpectHolder, keys, sessions),
+        st.builds(ExpectAbsent, keys),
+    )
+    commands: st.SearchStrategy[Command[Any]] = st.one_of(
+        operations,
+        operations,
+        st.builds(Batch, st.lists(operations, min_size=1, max_size=4)),
+        st.builds(Transaction, st.lists(steps, min_size=1, max_size=4)),
+    )
+    return st.lists(st.tuples(commands.map(encode), pauses), min_size=1, max_size=8)
 
 
 def copied(value: Any) -> Any:
@@ -186,7 +177,6 @@ class Model:
         self.sessions: dict[str, Session] = {}
         self.delays: dict[str, int] = {}
         self.coordinates: dict[str, Coordinate] = {}
-        self.query: PreparedQuery | None = None
 
     def transact(self, steps: tuple[Any, ...], index: int, stamp: int) -> bool:
         """Do all steps or none."""
@@ -280,7 +270,7 @@ class Model:
         return True
 
     def kv(self, step: Any, index: int, stamp: int) -> bool:
-        """Apply a step on keys, sessions or queries."""
+        """Apply a step on keys or sessions."""
         match step:
             case CreateSession(session):
                 if session.id in self.sessions or not self.stands(session):
@@ -289,12 +279,6 @@ class Model:
             case DestroySession(session):
                 if session in self.sessions:
                     self.end(session, index, stamp)
-            case SetQuery(query):
-                if query.session and query.session not in self.sessions:
-                    return False
-                self.query = query
-            case DeleteQuery():
-                self.query = None
             case ReadKey(key, required):
                 return key in self.keys or not required
             case ExpectIndex(key, expected):
@@ -353,8 +337,6 @@ class Model:
     def end(self, session_id: str, index: int, stamp: int) -> None:
         """End a session."""
         session = self.sessions.pop(session_id)
-        if self.query is not None and self.query.session == session_id:
-            self.query = None
         for key, one in list(self.keys.items()):
             if one["session"] == session_id:
                 self.delays[key] = stamp + round(1000 * session.lock_delay)
@@ -393,11 +375,18 @@ def said(states: tuple[CheckState, ...]) -> dict[str, tuple[Status, str]]:
 class RegistryMachine(RuleBasedStateMachine):
     """Three replicas of one log, a model, and a subscriber for each service and prefix."""
 
+    FEATURES: Sequence[Feature] = FEATURES
+    MODEL = Model
+    READS = READS
+    COARSE: tuple[type, ...] = (Services,)
+    """Reads that wake a little more often than their answer changes."""
+
     @initialize()
     def start(self) -> None:
         """Begin with two healthy nodes."""
-        self.model = Model()
-        self.replicas = [Registry(changes_max=size) for size in (2, 6, 1000)]
+        self.model = self.MODEL()
+        self.decode = Schema(self.FEATURES).decode
+        self.replicas = [Registry(self.FEATURES, changes_max=size) for size in (2, 6, 1000)]
         self.caches = {name: LocalCopy(SERVICE_TABLE) for name in NAMES}
         self.copies = {prefix: LocalCopy(KEY_TABLE) for prefix in PREFIXES}
         self.fences: dict[str, tuple[int, int]] = {}
@@ -406,7 +395,7 @@ class RegistryMachine(RuleBasedStateMachine):
             self.apply([(encode(RegisterNode(Node(name, "10.0.0.1"))), 0)])
             self.apply([(encode(SetNodeHealth(name, Status.PASSING)), 0)])
 
-    @rule(entries=st.lists(st.tuples(payloads, pauses), min_size=1, max_size=8))
+    @rule(entries=runs_of(operations))
     def apply(self, entries: list[tuple[bytes, int]]) -> None:
         """Apply a run: to one replica whole, to the others entry by entry."""
         first, count = self.applied + 1, len(entries)
@@ -424,7 +413,7 @@ class RegistryMachine(RuleBasedStateMachine):
             before, swept = self.observe()
             self.replicas[2].drain()
             single += self.replicas[2].apply(entry)
-            command = decode(entry.payloads[0])
+            command = self.decode(entry.payloads[0])
             self.check_model(index, entry.stamps[0], command, single[-1].ok)
             self.check_indexes(
                 index, before, swept, exact=not isinstance(command, Batch | Transaction)
@@ -436,7 +425,7 @@ class RegistryMachine(RuleBasedStateMachine):
         """Return what every read finds, and up to where deletions are forgotten."""
         registry = self.replicas[2]
         found = []
-        for read in READS:
+        for read in self.READS:
             value, index, topics = registry.find(read)
             found.append((value.instances if isinstance(read, Lookup) else value, index, topics))
         return found, registry[KEY_TABLE].swept_index
@@ -469,7 +458,7 @@ class RegistryMachine(RuleBasedStateMachine):
             if key.startswith(prefix)
         }
         after, swept_now = self.observe()
-        for read, (old, was, waiting), (new, now, _) in zip(READS, before, after, strict=True):
+        for read, (old, was, waiting), (new, now, _) in zip(self.READS, before, after, strict=True):
             woken = not touched.isdisjoint(waiting)
             if new != old:
                 assert woken, read
@@ -477,7 +466,7 @@ class RegistryMachine(RuleBasedStateMachine):
             else:
                 assert was <= now <= index, read
                 swept_away = isinstance(read, Get | Items) and swept != swept_now
-                if old and exact and not isinstance(read, COARSE) and not swept_away:
+                if old and exact and not isinstance(read, self.COARSE) and not swept_away:
                     assert not woken, read
                     assert was == now, read
 
@@ -537,8 +526,6 @@ class RegistryMachine(RuleBasedStateMachine):
             assert list(replica.find(Coordinates())[0]) == [
                 model.coordinates[name] for name in sorted(model.coordinates)
             ]
-            query = replica.find(GetQuery("q"))[0]
-            assert (model.query and model.query.service) == (query and query.service)
 
     @invariant()
     def locks_are_fenced(self) -> None:

@@ -13,7 +13,6 @@ from catalog.features.local import LOCAL, Register
 from catalog.features.services import SERVICES, Lookup, Nodes
 from catalog.features.sessions import SESSIONS
 from catalog.testing import open_cluster
-from catalog_agent.features.events import EVENTS, Events, FireEvent
 
 
 async def test_services_alone_list_the_members(autojump_clock):
@@ -50,15 +49,3 @@ async def test_registrations_need_only_services(features, replication, autojump_
         await (await cluster.start("c1")).ask(Register(Service("web", replication=replication)))
         await trio.sleep(5)
         assert 1 == len((await (await cluster.leader()).read(Lookup("web"))).instances)
-
-
-async def test_events_need_no_other_feature(autojump_clock):
-    """Without registrations, an event for a service reaches nobody."""
-    async with open_cluster(EVENTS, servers=1) as cluster:
-        node = await cluster.start("c1")
-        await node.ask(FireEvent("deploy"))
-        await node.ask(FireEvent("restart", service="web"))
-        await trio.sleep(5)
-        received = await (await cluster.leader()).ask(Events())
-
-    assert ["deploy"] == [one.name for one in received.events]

@@ -12,7 +12,6 @@ from catalog.features.services.values import Service
 from catalog.rpc.dispatch import Dispatcher, check_forwardable
 from catalog.rpc.request import Answerer, answers, handlers_of
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
-from catalog_agent.features.events.requests import FireEvent
 from tests.catalog.standard import REQUESTS
 
 
@@ -60,7 +59,7 @@ async def test_a_request_goes_where_its_declaration_says(dispatcher, request_, a
     assert answerer == await dispatcher.answer(request_)
 
 
-@pytest.mark.parametrize("request_", [Get("k"), Peers(), Info(), Members(), FireEvent("deploy")])
+@pytest.mark.parametrize("request_", [Get("k"), Peers(), Info(), Members()])
 def test_any_server_of_a_data_centre_can_answer_these(request_):
     """They read its catalog, or concern all its agents."""
     check_forwardable(request_)
@@ -93,8 +92,6 @@ def test_few_requests_about_one_agent_can_be_forwarded():
     assert {
         "Members",
         "Info",
-        "FireEvent",
-        "Events",
         "ChangeKeyring",
         "GossipServices",
         "InspectCluster",

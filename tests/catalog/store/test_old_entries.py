@@ -23,7 +23,6 @@ from catalog.features.sessions import values as sessions
 from catalog.store.command import Refusal
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
-from catalog_agent.features.queries import values as prepared_queries
 from tests.catalog.stores import OPERATIONS, Registry
 from tests.simulation.registry.extremes import Extremes
 
@@ -46,7 +45,6 @@ def refuse_everything(monkeypatch):
             keys,
             services,
             sessions,
-            prepared_queries,
             *command_modules,
         ):
             for kind in vars(module).values():

@@ -24,7 +24,6 @@ from catalog.store.command import Refusal
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES, AppendChunk
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import encode
-from catalog_agent.features.history.timeline import TIMELINE
 from quorum.core.messages import Entries
 from tests.catalog.stores import FEATURES, Registry, write
 
@@ -56,7 +55,7 @@ def new():
 
 
 def chunks_of(snapshot, *, size=100, name="r1"):
-    """Cut a snapshot, as `catalog_agent.snapshots` does."""
+    """Cut a snapshot into the commands that restore it."""
     cuts = [snapshot[at : at + size] for at in range(0, len(snapshot), size)]
     return [
         AppendChunk.of(
@@ -133,11 +132,11 @@ def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
     assert late.ok
 
 
-def test_times_in_rows_lie_no_further_ahead_after_a_restore(old, new):
+def test_the_clock_never_goes_back_after_a_restore(old, new):
     """The clock goes on from that of the backup, also on a replica that restarts afterwards."""
     write(old, PutKey("x", b""), stamp=90_000)
     write(new, *chunks_of(old.to_bytes()), stamp=2_000)
-    assert 2_000 == max(event.time_ms for event in new[TIMELINE].latest())
+    assert 90_000 == new.clock
 
     for replica in (new.copy(), new):
         write(replica, PutKey("y", b""), stamp=3_000)

@@ -18,8 +18,6 @@ from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
 from catalog.store.snapshot import parts_by_table
 from catalog.store.store import ReplicatedStore
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import FEATURES, Registry, write
 
 
@@ -36,7 +34,6 @@ def full(registry: Registry) -> Registry:
         *(Acquire(name, b"v", name) for name in "st"),
         DestroySession("t"),
         DeleteKey("t"),
-        SetQuery(PreparedQuery("q", QueryService("web"))),
         SetCoordinates([Coordinate("n1", (0.0, 1.0))]),
     )
     assert all(answer.ok for answer in answers)
@@ -83,8 +80,10 @@ def test_an_invalid_snapshot_is_refused(full: Registry, damage, text: str) -> No
 
 def test_a_table_that_the_server_lacks_is_not_dropped(full: Registry) -> None:
     """The snapshot is refused, with the name of the table."""
-    with pytest.raises(ProtocolError, match="the table 'queries'"):
-        ReplicatedStore([one for one in FEATURES if one.name != "queries"]).restore(full.to_bytes())
+    with pytest.raises(ProtocolError, match="the table 'coordinates'"):
+        ReplicatedStore([one for one in FEATURES if one.name != "coordinates"]).restore(
+            full.to_bytes()
+        )
 
 
 def test_tools_read_a_snapshot_without_its_features(full: Registry) -> None:

@@ -43,8 +43,6 @@ from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.transactions import Transaction
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
@@ -62,7 +60,6 @@ def full(registry: Registry, write: Write) -> Registry:
         CreateSession(Session("s", "n1")),
         Acquire("lock", b"1", "s"),
         PutKey("a", b"2"),
-        SetQuery(PreparedQuery("q", QueryService("web"), "name")),
         SetCoordinates([Coordinate("n1", (0.0, 0.1))]),
     )
     registry.drain()
@@ -112,7 +109,6 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
                 RegisterNode(Node("n2", "h")),
                 SetCoordinates([Coordinate("n2", (1.0, 1.0))]),
                 SetAutopilotConfig(AutopilotConfig(voters_min=3)),
-                SetQuery(PreparedQuery("q2", QueryService("web"), "other")),
                 DeregisterNode("n1"),
                 PutKey("a", b"3", cas=77),
                 ReadKey("gone"),
@@ -121,9 +117,9 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
     )
 
     assert Refusal.CONFLICT == answer.refusal
-    assert answer.detail.startswith("step 9 of 10: key 'a'")
+    assert answer.detail.startswith("step 8 of 9: key 'a'")
     refused = [number for number, part in enumerate(answer.parts) if not part.ok]
-    assert [8, 9] == refused
+    assert [7, 8] == refused
     assert not any(part.values for part in answer.parts)
     assert not full.drain()
     after = Registry()

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 import trio
-from catalog.extend import MemberHealth
 
 import rumor
 from catalog import Agent, AgentConfig, NoPath, Service, StartError, Unavailable, View, connect
 from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction
 from catalog.errors import NoServers
+from catalog.extend import MemberHealth
 from catalog.features.services.reconcile import SERVERS
 from catalog.rpc.connections import open_connections
 from catalog.wan.pool import WAN_MEMBERS
@@ -83,7 +83,7 @@ async def pair(agents, until) -> tuple[Agent, Agent]:
 
 
 async def test_each_data_centre_has_its_own_catalog_and_is_reachable(agents, pair):
-    """Writes, reads, members and events work from a client agent and from its users."""
+    """Writes, reads and members work from a client agent and from its users."""
     one, two = pair
     client = await agents.start("c1", datacenter="a", join=[one.address])
     await two.register(Service("web", port=80))
@@ -96,14 +96,11 @@ async def test_each_data_centre_has_its_own_catalog_and_is_reachable(agents, pai
             assert b"%d" % number == found.value
             assert [80] == [one.service.port for one in (await there.lookup("web")).instances]
             assert ["s2"] == [member.name for member in await there.members()]
-        fired = await user.at("b").fire_event("deploy")
 
     assert await two.get("where") is not None
     assert await one.get("where") is None
     assert {SERVERS} == set(await one.services())
     assert ["c1", "s1"] == [member.name for member in await one.members()]
-    assert [fired.id] == [event.id for event in await two.events()]
-    assert () == await one.events()
 
 
 async def test_one_address_joins_all_servers_of_both(agents, until):

@@ -91,7 +91,7 @@ def test_patroni_does_not_load_cattrs():
     program = """
 import sys
 from quorum.objects.replicated_object import Replicated
-from quorum_patroni.store import Leases
+from quorum.batteries import Leases
 from quorum.trio.remote.methods import describe
 Replicated(Leases[str]()).snapshot()
 for query in (Leases.get, Leases.items, Leases.changes):

@@ -1,4 +1,4 @@
-"""Right answers during outages, through lookups, subscriptions and DNS, with access control.
+"""Right answers during outages, through lookups and subscriptions, with access control.
 
 `c1` provides services of both kinds of replication, and stays up. `c2` and `c3` consume them, and
 `c3` restarts now and then. The servers crash or hang, one or all of them; with two data centres,
@@ -19,17 +19,13 @@ from functools import partial
 from random import Random
 from typing import Final
 
-import dns.message
 import trio
 from attrs import evolve
-from dns.rcode import Rcode
 
 from catalog import AccessConfig, AgentConfig, Catalog, CatalogError, Service, Status, TtlCheck
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
 from catalog.features.acl.values import Policy, Token
-from catalog_agent.dns.server import DnsServer
-from catalog_agent.dns.settings import DnsSettings
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
@@ -55,15 +51,17 @@ Find = Callable[[str], Awaitable[bool]]
 """Returns whether a service has an instance in use; raises `CatalogError` if that is not known."""
 
 
-def run(seed: int, *, datacenters: int = 1, outages: int = 2) -> chaos.Report:
-    """Run a seed, and return a report with any violation."""
+def run(
+    seed: int, *, datacenters: int = 1, outages: int = 2, kind: type[Users] | None = None
+) -> chaos.Report:
+    """Run a seed, and return a report with any violation. `kind` replaces `Users`."""
     home = Lan(f"dc{datacenters}")
     lans = [home] if datacenters == 1 else [Lan("dc1", clients=()), home]
     with deterministic(seed), chaos.quiet():
         observers = {lan: Invariants(lambda: world.now) for lan in lans}
         world = World(Random(seed), config=partial(_config_of, datacenters), watchers=observers)
         connect(world, [lan.datacenter for lan in lans])
-        users = Users(world.counts)
+        users = (kind or Users)(world.counts)
         play = partial(_play, world, lans, users, outages)
         return chaos.report_of(seed, world, observers.values(), play)
 
@@ -163,20 +161,18 @@ class Users:
             await trio.sleep(0.5)
         await trio.sleep(1.0)
         root = agent.with_token(ROOT)
-        server = DnsServer(
-            root, datacenter=agent.site.datacenter, settings=DnsSettings(), random=agent.random
-        )
         async with trio.open_nursery() as nursery:
             for name in (*LIVING, *MORTAL):
                 if name != "spread-once" or self.is_dying:
                     nursery.start_soon(self._follow, root, name)
-                for way, find in (
-                    ("lookup", partial(_look_up, root)),
-                    ("DNS", partial(_dns, server)),
-                ):
+                for way, find in self.ways(agent, root).items():
                     nursery.start_soon(self._poll, agent, way, find, name)
             for name in LIVING:
                 nursery.start_soon(self._poll, agent, "stranger", partial(_look_up, agent), name)
+
+    def ways(self, agent: Agent, root: Catalog) -> dict[str, Find]:
+        """Return the ways to find a service, by name. An application adds its own."""
+        return {"lookup": partial(_look_up, root)}
 
     async def _poll(self, agent: Agent, way: str, find: Find, name: str) -> None:
         while name == "spread-once" and not self.is_dying:  # noqa: ASYNC110 - as in `consume`
@@ -225,11 +221,3 @@ async def _until_done(step: Callable[[], Awaitable[object]]) -> None:
 
 async def _look_up(catalog: Catalog, name: str) -> bool:
     return bool((await catalog.lookup(name, healthy=name in MORTAL)).instances)
-
-
-async def _dns(server: DnsServer, name: str) -> bool:
-    query = dns.message.make_query(f"{name.title()}.service.consul", "A", id=1)
-    code = dns.message.from_wire(await server.respond(query.to_wire()) or b"").rcode()
-    if code is Rcode.SERVFAIL:
-        raise CatalogError("SERVFAIL")
-    return code is Rcode.NOERROR

@@ -13,12 +13,13 @@ and every message is checked.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from heapq import heappop, heappush
 from math import inf
 from random import Random
 from typing import Any
 
+from catalog import STANDARD, Feature
 from catalog.config.agent import AgentConfig
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way
@@ -41,6 +42,7 @@ class World:
         *,
         config: Callable[[str, str], AgentConfig],
         watchers: Mapping[Lan, Watcher],
+        features: Sequence[Feature] = STANDARD,
     ) -> None:
         self.random = random
         self.now = 0.0
@@ -53,7 +55,7 @@ class World:
         for lan, watch in watchers.items():
             network.ways[lan.datacenter, lan.datacenter] = Way()
             for name in (*lan.servers, *lan.clients):
-                site = Site(name, lan, network, config(name, lan.datacenter), watch)
+                site = Site(name, lan, network, config(name, lan.datacenter), watch, features)
                 self.sites[site.id] = site
                 network.add(site)
 

@@ -15,9 +15,10 @@ import pytest
 import trio
 
 from benchmarks.cluster import free_ports
-from catalog import Agent, AgentConfig, Service, Status, TtlCheck, open_catalog
+from catalog import Agent, AgentConfig, Service, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
 from catalog_agent.cli import main
+from catalog_agent.registry import open_agent
 
 Capture: TypeAlias = pytest.CaptureFixture[str]
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
@@ -29,7 +30,7 @@ HOST = "127.0.0.1"
 @pytest.fixture
 async def agent() -> AsyncIterator[Agent]:
     """A server alone, in memory, on a free port."""
-    async with open_catalog(AgentConfig.dev(name="n1", bind=f"{HOST}:0")) as agent:
+    async with open_agent(AgentConfig.dev(name="n1", bind=f"{HOST}:0")) as agent:
         with trio.fail_after(LIMIT_SECONDS):
             await agent.wait_leader()
         yield agent
@@ -229,7 +230,7 @@ async def test_a_foreign_directory_is_reported_in_one_line(
     )
     for value in (b"first", b"second"):
         with trio.fail_after(LIMIT_SECONDS):
-            async with open_catalog(config) as agent:
+            async with open_agent(config) as agent:
                 await agent.wait_leader()
                 await agent.put("k", value)
         flags = ("--server", "--bind", free_address(), "--data-dir", tmp_path, "--cluster", cluster)

@@ -22,8 +22,10 @@ from catalog_agent.cli.connection import Local
 from catalog_agent.cli.consul import ITEMS_MAX, Consul, open_consul
 from catalog_agent.cli.import_consul import Copy
 from catalog_agent.exit_status import Failure
+from catalog_agent.features.queries.requests import ExecuteQuery
 from catalog_agent.http.server import serve_http
 from catalog_agent.http.settings import HttpSettings
+from catalog_agent.registry import FEATURES
 
 SECRET = "22222222-2222-2222-2222-222222222222"
 ALL = {"policies": 1, "roles": 1, "tokens": 4, "nodes": 2, "queries": 2, "keys": 4}
@@ -49,7 +51,7 @@ async def node(autojump_clock):
     """A registry with access control."""
     acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
     async with open_cluster(
-        *STANDARD, servers=1, clients=0, configure=lambda config: evolve(config, acl=acl)
+        *STANDARD, *FEATURES, servers=1, clients=0, configure=lambda config: evolve(config, acl=acl)
     ) as cluster:
         yield ScopedCatalog(cluster.nodes["s1"])
 
@@ -92,7 +94,7 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
     assert 2**64 - 1 == (await app.get("app/config")).flags
     with pytest.raises(PermissionDenied):
         await app.get("leader")
-    (instance,) = (await root.execute_query("nearest-db")).instances
+    (instance,) = (await root.ask(ExecuteQuery("nearest-db"))).value.instances
     assert ("10.0.0.7", Status.WARNING) == (instance.address, instance.status)
     assert {"db-up", "ping"} == {one.id for one in instance.all_checks}
 

@@ -14,8 +14,10 @@ from typing import TypeAlias
 import pytest
 import trio
 
-from catalog import Agent, AgentConfig, Service, open_catalog
+from catalog import Agent, AgentConfig, Service
 from catalog_agent.cli import main
+from catalog_agent.features.events import FireEvent
+from catalog_agent.registry import open_agent
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
 
@@ -25,7 +27,7 @@ LIMIT_SECONDS = 60
 @pytest.fixture
 async def agent() -> AsyncIterator[Agent]:
     """A server alone, in memory, on a free port."""
-    async with open_catalog(AgentConfig.dev(name="n1", bind="127.0.0.1:0")) as agent:
+    async with open_agent(AgentConfig.dev(name="n1", bind="127.0.0.1:0")) as agent:
         with trio.fail_after(LIMIT_SECONDS):
             await agent.wait_leader()
         yield agent
@@ -250,7 +252,7 @@ async def test_each_watch_type_reports_changes(run: Run, agent: Agent, kind: str
             number += 1
             await agent.put("k/1", b"%d" % number)
             await agent.register(Service(f"web{number}"))
-            await agent.fire_event("deploy")
+            await agent.ask(FireEvent("deploy"))
             await trio.sleep(0.1)
 
     status, out, _ = seen[0]

@@ -13,10 +13,11 @@ import pytest
 import trio
 import trustme
 
-from catalog import Agent, AgentConfig, open_catalog
+from catalog import Agent, AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog_agent.cli import main
 from catalog_agent.features.events.requests import Events
+from catalog_agent.registry import open_agent
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
 
@@ -35,7 +36,7 @@ async def agent() -> AsyncIterator[Agent]:
         encrypt=KEYS[0],
         autopilot=AutopilotConfig(interval=0.05),
     )
-    async with open_catalog(config) as agent:
+    async with open_agent(config) as agent:
         with trio.fail_after(LIMIT_SECONDS):
             await agent.wait_leader()
         yield agent
@@ -144,7 +145,7 @@ async def test_force_leave_accepts_left_members_and_refuses_live_ones(
     run: Run, agent: Agent
 ) -> None:
     """Repeating the request is harmless."""
-    async with open_catalog(
+    async with open_agent(
         AgentConfig("c1", bind="127.0.0.1:0", join=[agent.address], encrypt=KEYS[0])
     ) as other:
         status, out, err = await run("force-leave", "c1")
@@ -181,7 +182,7 @@ async def test_commands_use_tls(
         tls_key=files["key"],
     )
     flags = [part for name in files for part in (f"--tls-{name}", str(files[name]))]
-    async with open_catalog(config) as agent:
+    async with open_agent(config) as agent:
         line = ["members", "--agent", agent.address]
         assert 0 == await trio.to_thread.run_sync(main, [*line, *flags])
         assert "n1" in capsys.readouterr().out

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 import trio
 
-from catalog import Agent, AgentConfig, Consistency, open_catalog
+from catalog import Agent, AgentConfig, Consistency
 from catalog_agent.demo import site
 from catalog_agent.demo.cluster import Cluster
 from catalog_agent.demo.load import Ledger, Writer, value_of
@@ -16,6 +16,7 @@ from catalog_agent.demo.processes import Supervisor
 from catalog_agent.demo.scene import Scene
 from catalog_agent.demo.site import free_port
 from catalog_agent.demo.verify import count_lost
+from catalog_agent.registry import open_agent
 
 LIMIT_SECONDS = 60
 HOST = "127.0.0.1"
@@ -24,7 +25,7 @@ HOST = "127.0.0.1"
 @pytest.fixture
 async def agent() -> AsyncIterator[Agent]:
     """A server alone, in memory, on a free port."""
-    async with open_catalog(AgentConfig.dev(bind=f"{HOST}:0")) as agent:
+    async with open_agent(AgentConfig.dev(bind=f"{HOST}:0")) as agent:
         with trio.fail_after(LIMIT_SECONDS):
             await agent.wait_leader()
         yield agent

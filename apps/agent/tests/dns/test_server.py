@@ -16,7 +16,6 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 import catalog_agent.dns.server
-from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from catalog.features.services.checks import Status, TtlCheck
@@ -27,6 +26,7 @@ from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.features.queries.table import SetQuery
 from catalog_agent.features.queries.values import PreparedQuery, QueryService
+from catalog_agent.registry import open_agent
 from quorum import Config
 from quorumkit.system import IP_PKTINFO
 
@@ -41,7 +41,7 @@ async def agent():
         bootstrap_expect=1,
         raft=Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0),
     )
-    async with open_catalog(config) as agent:
+    async with open_agent(config) as agent:
         await agent.wait_leader()
         yield agent
 

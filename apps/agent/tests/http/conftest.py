@@ -5,11 +5,11 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.features.services.queries import GetNode
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
+from catalog_agent.registry import open_agent
 from quorum import Config
 
 
@@ -23,7 +23,7 @@ async def agent():
         bootstrap_expect=1,
         raft=Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0),
     )
-    async with open_catalog(config) as agent:
+    async with open_agent(config) as agent:
         await agent.wait_leader()
         while (found := await agent.ask(GetNode("n1"))).value is None:
             await agent.ask(GetNode("n1", after=found.index))

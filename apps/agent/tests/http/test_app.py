@@ -10,12 +10,13 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from catalog import AgentConfig, open_catalog
+from catalog import AgentConfig
 from catalog.cluster.requests import MemberHealth
 from catalog.errors import ConfigError
 from catalog.rpc.request import Request
 from catalog_agent.http.app import ROUTES, build_app
 from catalog_agent.http.endpoint import Site
+from catalog_agent.registry import open_agent
 
 READS = (
     "agent/checks",
@@ -117,7 +118,7 @@ async def test_the_raft_configuration_has_the_servers(web):
 async def test_force_leave_accepts_a_node_that_has_left(web, agent):
     """It has no effect then."""
     config = AgentConfig("c1", bind="127.0.0.1:0", join=[agent.address])
-    async with open_catalog(config) as other:
+    async with open_agent(config) as other:
         await other.leave()
         answer = await web.put("agent/force-leave/c1?prune")
 
@@ -146,7 +147,7 @@ async def test_reload_reports_an_invalid_configuration(web, kind):
     async def reload() -> tuple[str, ...]:
         raise kind("a.toml: [[service]] needs a name")
 
-    async with open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), reload=reload) as other:
+    async with open_agent(AgentConfig.dev(bind="127.0.0.1:0"), reload=reload) as other:
         transport = httpx.ASGITransport(build_app(Site(other, "n1", "dc1")))
         async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as client:
             response = await client.put("agent/reload")

@@ -10,11 +10,12 @@ import httpx
 import pytest
 import trio
 
-from catalog import AccessConfig, AgentConfig, KeyValue, open_catalog
+from catalog import AccessConfig, AgentConfig, KeyValue
 from catalog_agent.http import encodings, health, to_json
 from catalog_agent.http.app import build_app
 from catalog_agent.http.encodings import Encodings
 from catalog_agent.http.endpoint import Site
+from catalog_agent.registry import open_agent
 from quorum import Config
 
 PATHS = (
@@ -157,7 +158,7 @@ async def test_cached_responses_equal_uncached_ones(seed):
         acl=AccessConfig(enabled=True, default_policy="deny", initial_management="root"),
     )
     random = Random(seed)
-    async with open_catalog(config) as agent:
+    async with open_agent(config) as agent:
         await agent.wait_leader()
         without = Site(agent, "n1", "dc1")
         cached, uncached = client(Site(agent, "n1", "dc1")), client(without)

@@ -12,13 +12,13 @@ import pytest
 import trio
 
 import catalog_agent.http.connection
-from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
 from catalog_agent.http.settings import HttpSettings
+from catalog_agent.registry import open_agent
 from quorum import Config
 
 
@@ -32,7 +32,7 @@ async def agent():
         bootstrap_expect=1,
         raft=Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0),
     )
-    async with open_catalog(config) as agent:
+    async with open_agent(config) as agent:
         await agent.wait_leader()
         yield agent
 

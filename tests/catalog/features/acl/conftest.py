@@ -26,7 +26,7 @@ def acl() -> AccessConfig:
 
 
 @pytest.fixture
-async def agent(acl, eventually):
+async def agent(acl, eventually, added_features):
     """A server that leads, and has its management token."""
     config = AgentConfig(
         "n1",
@@ -36,7 +36,7 @@ async def agent(acl, eventually):
         raft=Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0),
         acl=acl,
     )
-    async with open_catalog(config) as agent:
+    async with open_catalog(config, *added_features) as agent:
         await agent.wait_leader()
         if acl.enabled and acl.initial_management:
 

@@ -8,12 +8,12 @@ from uuid import uuid4
 
 import pytest
 import trio
-from catalog.extend import Access
 
 from catalog import connect
 from catalog.cluster.requests import ChangeKeyring, Members
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, ProtocolError, TokenNotFound
+from catalog.extend import Access
 from catalog.features.acl.requests import (
     Authorize,
     Bootstrap,
@@ -36,9 +36,6 @@ from catalog.store.snapshot_requests import OpenSnapshot
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.watch.requests import Watch
-from catalog_agent.features.queries.requests import ExecuteQuery, GetQuery, Queries
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
 
 ROOT = "root"
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -201,31 +198,6 @@ async def test_a_session_belongs_to_its_node(agent, make_token):
     with pytest.raises(PermissionDenied):
         await agent.ask(Write(DestroySession(session.id), acl_token=secret))
     assert () == (await agent.ask(Sessions(acl_token=secret))).value
-
-
-async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
-    """Callers therefore need no permission for the services that it finds."""
-    await agent.ask(Register(Service("web"), acl_token=ROOT))
-    reader = await make_token(agent, INSTANCES)
-    query = PreparedQuery(str(uuid4()), QueryService("web"), "q", token=reader)
-    await agent.ask(Write(SetQuery(query), acl_token=ROOT))
-
-    result = (await agent.ask(ExecuteQuery("q"))).value
-
-    assert [one.service.name for one in result.instances] == ["web"]
-    assert reader not in repr(result)
-    assert () == (await agent.ask(Queries())).value
-    with pytest.raises(PermissionDenied):
-        await agent.ask(GetQuery(query.id))
-
-
-async def test_a_query_without_a_name_is_open_to_those_who_know_its_id(agent):
-    """Lists leave it out."""
-    query = PreparedQuery(str(uuid4()), QueryService("web"))
-    await agent.ask(Write(SetQuery(query), acl_token=ROOT))
-
-    assert query.id == (await agent.ask(GetQuery(query.id))).value.id
-    assert () == (await agent.ask(Queries())).value
 
 
 async def test_a_blocking_query_fails_as_soon_as_its_token_is_deleted(agent, make_token):

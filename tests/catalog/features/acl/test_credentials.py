@@ -10,8 +10,6 @@ from catalog.features.local.requests import LocalChecks, LocalService, LocalServ
 from catalog.features.services.checks import ScriptCheck
 from catalog.features.services.credentials import public_check, public_url
 from catalog.features.services.queries import Lookup
-from catalog_agent.features.history.requests import History, Overview
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.features.acl.conftest import ROOT
 
 SECRET = "hunter2"
@@ -29,10 +27,10 @@ async def test_a_reader_of_a_service_sees_no_credentials(agent, make_token, even
     await root.register(WEB)
 
     async def has_failed():
-        return "GET http" in repr(await reader.ask(History()))
+        return "GET http" in repr(await reader.ask(LocalChecks()))
 
     await eventually(has_failed)
-    reads = Lookup("web", healthy=False), History(), Overview(), LocalServices(), LocalChecks()
+    reads = Lookup("web", healthy=False), LocalServices(), LocalChecks()
     assert [read for read in reads if SECRET in repr(await reader.ask(read))] == []
     assert SECRET not in caplog.text
     assert await root.ask(LocalService("web")) == WEB
@@ -48,7 +46,6 @@ def test_only_the_user_and_the_password_of_a_url_are_removed():
     assert public_url("http://host/a//b@c") == "http://host/a//b@c"
 
 
-def test_arguments_of_scripts_and_tokens_of_queries_are_not_shown():
+def test_arguments_of_scripts_are_not_shown():
     """A value's `repr` ends up in logs and errors."""
     assert public_check(ScriptCheck(["ping-db", SECRET])).args == ("ping-db",)
-    assert SECRET not in repr(PreparedQuery(id="q", service=QueryService("web"), token=SECRET))

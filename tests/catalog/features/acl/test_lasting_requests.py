@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import logging
 from random import Random
 
-import httpx
 import pytest
 import trio
 from attrs import evolve
@@ -25,9 +23,6 @@ from catalog.testing import open_cluster
 from catalog.watch.feed import Feed
 from catalog.watch.multiplexer import Direct, Multiplexer
 from catalog.watch.subscriptions import TableSubscription
-from catalog_agent.features.events.requests import Events
-from catalog_agent.http.app import build_app
-from catalog_agent.http.endpoint import Site
 
 ALL = {
     f"{resource}_prefix": {"": {"policy": "write"}}
@@ -41,13 +36,13 @@ REVOCATIONS = pytest.mark.parametrize(
 
 
 @pytest.fixture
-async def root(autojump_clock):
+async def root(autojump_clock, added_features):
     """The catalog of a server, with the management token."""
     acl = AccessConfig(
         enabled=True, default_policy="deny", initial_management="root", gossip_services=["web"]
     )
     async with open_cluster(
-        *STANDARD, servers=1, clients=0, configure=lambda one: evolve(one, acl=acl)
+        *STANDARD, *added_features, servers=1, clients=0, configure=lambda one: evolve(one, acl=acl)
     ) as cluster:
         await trio.sleep(2)
         root = ScopedCatalog(cluster.nodes["s1"].with_token("root"))
@@ -80,39 +75,17 @@ async def test_no_wait_returns_a_change_after_a_revocation(autojump_clock, root,
                 pass
 
     async with trio.open_nursery() as nursery, root.lock("lock"):
-        for request in (Get("key"), Events(), Lookup("web"), Lookup("db")):
+        for request in (Get("key"), Lookup("web"), Lookup("db")):
             nursery.start_soon(wait, request)
         nursery.start_soon(lock)
         await trio.sleep(1)
         await change(root, revocation)
         await root.put("key", b"s3cret")
-        await root.fire_event("s3cret")
         await root.register(Service("web", tags=["s3cret"], replication="gossip"))
         await root.register(Service("db", tags=["s3cret"]))
 
-    assert 4 == len(results)
+    assert 3 == len(results)
     assert "s3cret" not in repr(results)
-
-
-@REVOCATIONS
-async def test_the_log_stream_ends_with_its_permission(autojump_clock, root, revocation, nursery):
-    """It has no line from after that."""
-
-    async def revoke() -> None:
-        await trio.sleep(1)
-        logging.getLogger("catalog").warning("before")
-        await trio.sleep(1)
-        await change(root, revocation)
-        logging.getLogger("catalog").warning("s3cret")
-
-    nursery.start_soon(revoke)
-    transport = httpx.ASGITransport(build_app(Site(root, "s1", "dc1")))
-    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": "user"}) as web:
-        with trio.fail_after(30):
-            text = (await web.get("http://agent/v1/agent/monitor")).text
-
-    assert "before" in text
-    assert "s3cret" not in text
 
 
 @REVOCATIONS

@@ -1,4 +1,4 @@
-"""Random tokens send every request by the server port, HTTP and DNS; a simple model judges them.
+"""Random tokens send every request by the server port; a simple model judges them.
 
 A request is denied exactly if the model says so. Denied requests change nothing, and no response
 has data that the model hides. `ACCESS_TOKENS=100 pytest ...` tries more tokens.
@@ -9,28 +9,21 @@ from __future__ import annotations
 import base64
 import json
 import os
-import re
 from collections.abc import Iterator
-from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, ClassVar
 from uuid import uuid4
 
-import dns.asyncquery
-import dns.message
-import httpx
 import pytest
 from attrs import asdict, define, evolve
 
 from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
 from catalog.cluster.operator import GetAutopilotConfig
 from catalog.features.acl.requests import (
-    AgentToken,
     Bootstrap,
     ChangeAccess,
     Policies,
     Roles,
-    SetAgentToken,
     Tokens,
 )
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
@@ -45,12 +38,7 @@ from catalog.store.query import Reply
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.watch.requests import WatchMany
-from catalog_agent.dns.server import serve_dns
-from catalog_agent.features.events.requests import FireEvent
-from catalog_agent.features.queries.requests import Queries
-from catalog_agent.http import disabled
-from catalog_agent.http.app import ROUTES, build_app, pattern_of
-from catalog_agent.http.endpoint import Site
+from tests.catalog.conftest import Agents
 from tests.catalog.features.acl import cases
 from tests.catalog.standard import REQUESTS
 from tests.catalog.stores import COMMANDS
@@ -123,48 +111,43 @@ async def random_token(root: Catalog, model: Model, random: Random) -> str:
     return token.secret
 
 
-def all_cases() -> Iterator[tuple[Any, str]]:
-    """Yield each request, or line for HTTP, with the permissions that it needs."""
-    for needs, steps in cases.STEPS.items():
+def cases_of(table: Any) -> Iterator[tuple[Any, str]]:
+    """Yield each request of a module like `cases`, with the permissions that it needs."""
+    for needs, steps in table.STEPS.items():
         for step in steps:
             yield Write(Transaction([step])), needs
             if not step.reads_only:
                 yield Write(step), needs
-    yield from ((one, needs) for needs, some in cases.REQUESTS.items() for one in some)
-    for needs, lines in cases.ENDPOINTS.items():
-        yield from ((line.strip(), needs) for line in lines.split(";"))
+    yield from ((one, needs) for needs, some in table.REQUESTS.items() for one in some)
 
 
 @define
 class World:
-    """A server with the data of `cases`, and a client for each of its ports."""
+    """A server with the data of `cases`, and a client of its port."""
+
+    CASES: ClassVar = list(cases_of(cases))
+    DATA: ClassVar = cases.DATA
+    MARKS: ClassVar = cases.MARKS
+    DISRUPTIVE: ClassVar[tuple[str, ...]] = cases.DISRUPTIVE
+    UNREPEATABLE: ClassVar[tuple[str, ...]] = cases.UNREPEATABLE
 
     agent: Agent
     port: Catalog
-    http: httpx.AsyncClient
-    dns_port: int
 
     async def fill(self) -> None:
         root = self.agent.with_token("root")
-        await root.ask(Write(Batch([DeregisterNode("node-x"), *cases.DATA])))
+        await root.ask(Write(Batch([DeregisterNode("node-x"), *self.DATA])))
         await root.register(cases.LOCAL)
 
     async def state(self) -> list[object]:
         root = self.agent.with_token("root")
         await self.agent.node.part(Registrar).anti_entropy.flush()
-        reads: list[Any] = [Items(), GetNode("node-x"), Sessions(), Queries(), Tokens()]
+        reads: list[Any] = [Items(), GetNode("node-x"), Sessions(), Tokens()]
         reads += [Policies(), Roles(), GetAutopilotConfig(), LocalChecks(), LocalServices()]
         return [getattr(found := await root.ask(one), "value", found) for one in reads]
 
     async def send(self, case: Any, secret: str) -> tuple[bool, str]:
         """Return whether a request was denied, and the response."""
-        if isinstance(case, str):
-            method, path, *body = case.split()
-            content = "".join(body)
-            headers = {"X-Consul-Token": secret}
-            answer = await self.http.request(method, path, content=content, headers=headers)
-            in_part = answer.status_code == 409 and "Permission denied" in answer.text
-            return answer.status_code == 403 or in_part, answer.text
         if isinstance(case, WatchMany):  # a server refuses the same poll twice
             case = evolve(case, id=uuid4().hex)
         try:
@@ -177,40 +160,39 @@ class World:
     async def judge(self, model: Model, secret: str) -> list[str]:
         """Return the differences from the model."""
         await self.fill()
-        found, before = await self.judge_dns(model, secret), await self.state()
+        found, before = [], await self.state()
         for permitted in (False, True):
-            for case, needs in all_cases():
+            for case, needs in self.CASES:
                 name = str(case)
-                expected = model.permits(needs) and not name.startswith(cases.UNREPEATABLE)
-                if expected != permitted or (permitted and name.startswith(cases.DISRUPTIVE)):
+                expected = model.permits(needs) and not name.startswith(self.UNREPEATABLE)
+                if expected != permitted or (permitted and name.startswith(self.DISRUPTIVE)):
                     continue
                 denied, text = await self.send(case, secret)
                 if denied == permitted:
                     found.append(f"{name} needs {needs!r}, permitted: {permitted}: {text[:200]}")
                 # As in Consul, a denial names the missing permission.
-                found += leaks(model, name + needs * denied, text)
+                found += leaks(self.MARKS, model, name + needs * denied, text)
                 if permitted and ":write:" in needs:
                     await self.fill()
             if not permitted and before != await self.state():
                 found.append("a denied request has changed something")
         return found
 
-    async def judge_dns(self, model: Model, secret: str) -> list[str]:
-        await self.agent.ask(SetAgentToken(AgentToken.DNS, secret, acl_token="root"))
-        found = []
-        for question, needs in cases.DNS.items():
-            name, kind = question.split()
-            query = dns.message.make_query(name, kind)
-            answer = await dns.asyncquery.udp(query, "127.0.0.1", 30, self.dns_port)
-            if bool(answer.answer) != model.permits(needs):
-                found.append(f"{question} needs {needs!r}: {answer}")
-            found += leaks(model, question, str(answer))
-        return found
+    async def judge_tokens(self, default: str) -> None:
+        """Try the anonymous token or an unknown one, and random tokens."""
+        secret = "" if default == "deny" else "unknown"
+        found = await self.judge(Model([], default, exists=not secret), secret)
+        assert not found, "\n".join(found)
+        for seed in range(TOKENS):
+            model, root = Model([], default), self.agent.with_token("root")
+            secret = await random_token(root, model, Random(f"{default} {seed}"))
+            found = await self.judge(model, secret)
+            assert not found, "\n".join([f"seed {seed}: {model}", *found])
 
 
-def leaks(model: Model, request: str, response: str) -> Iterator[str]:
+def leaks(marks: dict[str, str], model: Model, request: str, response: str) -> Iterator[str]:
     has_rules = request.startswith(("ResolveToken", "Policies", "Roles", "GET acl/"))
-    for mark, needs in cases.MARKS.items():
+    for mark, needs in marks.items():
         if has_rules and needs != "acl:write":
             continue  # rules contain names
         shown = mark in response or base64.b64encode(mark.encode()).decode() in response
@@ -218,47 +200,31 @@ def leaks(model: Model, request: str, response: str) -> Iterator[str]:
             yield f"{request} shows {mark} without {needs!r}"
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("default", ["deny", "allow"])
-async def test_all_requests_agree_with_the_model(agents, nursery, default):
-    """The test uses the anonymous token, an unknown token and random tokens."""
+async def start(agents: Agents, default: str) -> Agent:
+    """Start a server with this default policy, and with what the cases expect to find."""
     acl = AccessConfig(enabled=True, default_policy=default, agent="root", gossip_services=["*"])
     agent = await agents.start(
         "n1", server=True, bootstrap_expect=1, acl=acl, bind_wan="127.0.0.1:0"
     )
     root = agent.with_token((await agent.ask(Bootstrap("root"))).secret)
     await root.register(evolve(cases.LOCAL, id="by-gossip", checks=(), replication="gossip"))
-    await root.ask(FireEvent("ev", b"event-payload"))
     await root.ask(ChangeAccess(SetPolicy(Policy(cases.OTHER, "kept"))))
     await root.ask(ChangeAccess(SetRole(AccessRole(cases.OTHER, "kept"))))
-    address = await nursery.start(
-        partial(serve_dns, datacenter="dc1"), agent.for_dns, "127.0.0.1:0"
-    )
-    app = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1", default)))
-    async with (
-        connect(agent.address) as port,
-        httpx.AsyncClient(transport=app, base_url="http://agent/v1/") as http,
-    ):
-        world = World(agent, port, http, address[1])
-        secret = "" if default == "deny" else "unknown"
-        found = await world.judge(Model([], default, exists=not secret), secret)
-        assert not found, "\n".join(found)
-        for seed in range(TOKENS):
-            model = Model([], default)
-            secret = await random_token(root, model, Random(f"{default} {seed}"))
-            found = await world.judge(model, secret)
-            assert not found, "\n".join([f"seed {seed}: {model}", *found])
+    return agent
 
 
-def test_there_is_a_case_for_each_request_command_and_endpoint():
+@pytest.mark.long
+@pytest.mark.parametrize("default", ["deny", "allow"])
+async def test_all_requests_agree_with_the_model(agents, default):
+    """The test uses the anonymous token, an unknown token and random tokens."""
+    agent = await start(agents, default)
+    async with connect(agent.address) as port:
+        await World(agent, port).judge_tokens(default)
+
+
+def test_there_is_a_case_for_each_request_and_command():
     """A new one must be added to `cases`."""
-    every = [case for case, _ in all_cases()]
+    every = [case for case, _ in World.CASES]
     endless = {Hold}  # see test_outages.py
-    assert set(REQUESTS) - endless == {type(one) for one in every} - {str}
+    assert set(REQUESTS) - endless == {type(one) for one in every}
     assert set(COMMANDS) == {type(one) for some in cases.STEPS.values() for one in some}
-    untried = {one for handlers in ROUTES.values() for one in handlers.values()}
-    patterns = {re.compile(pattern_of(path)): handlers for path, handlers in ROUTES.items()}
-    for method, path, *_ in (one.split() for one in every if isinstance(one, str)):
-        pattern = next(one for one in patterns if one.fullmatch(path.partition("?")[0]))
-        untried.discard(patterns[pattern][method])
-    assert {disabled.config, disabled.connect, disabled.peering} == untried

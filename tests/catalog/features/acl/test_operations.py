@@ -30,11 +30,8 @@ from catalog.features.acl.values import Policy, Token
 from catalog.features.kv.queries import Get
 from catalog.features.services.queries import GetNode
 from catalog.rpc.request import Consistency
-from catalog.store.write import Write, encode
+from catalog.store.write import encode
 from catalog.wan.requests import Datacenters, JoinWan
-from catalog_agent.features.queries.requests import ExecuteQuery
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
 from tests.catalog.stores import decode
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -136,7 +133,7 @@ async def test_the_health_of_servers_can_be_read_without_a_leader(agents, acl, e
 
 @pytest.mark.long
 async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, make_token, eventually):
-    """Local tokens are excluded. A query fails over with its own token."""
+    """Local tokens are excluded."""
     acl = evolve(acl, primary_datacenter="dc1")
     wan = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local(), "acl": acl}
     here = await agents.start_server("s1", bootstrap_expect=1, **wan)
@@ -154,13 +151,6 @@ async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, make_to
         await remote.get("b")
     with pytest.raises(TokenNotFound):
         await there.with_token(await make_token(here, READ_A, local=True)).get("a/1")
-
-    await there.with_token("root").register(Service("web"))
-    service = QueryService("web", Failover(datacenters=("dc2",)))
-    query = PreparedQuery(str(uuid4()), service, "q", token="root")
-    await here.ask(Write(SetQuery(query), acl_token="root"))
-    result = (await here.ask(ExecuteQuery("q"))).value
-    assert (1, "<hidden>") == (len(result.instances), result.query.token)
 
 
 async def test_the_audit_log_says_who_asked_for_what(agents, acl, make_token, eventually, tmp_path):

@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import json
 from math import inf
-from random import Random
 from unittest.mock import AsyncMock
 from uuid import uuid4
 
-import dns.message
-import httpx
 import pytest
 import trio
 from attrs import evolve
-from catalog.extend import Write
-from dns.rcode import Rcode
 
 from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
@@ -30,12 +25,6 @@ from catalog.features.local.requests import Deregister, Hold, LocalServices, Reg
 from catalog.features.local.tokens import TokenWriter
 from catalog.store.replica import Replica
 from catalog.testing import open_cluster
-from catalog_agent.dns.server import DnsServer
-from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
-from catalog_agent.http.app import build_app
-from catalog_agent.http.endpoint import Site
 
 ROOT, AGENT = "root", "agent"
 WRITE_WEB = {"service": {"web": {"policy": "write"}}}
@@ -53,13 +42,13 @@ def acl() -> AccessConfig:
 
 
 @pytest.fixture
-async def cluster(acl, autojump_clock):
+async def cluster(acl, autojump_clock, added_features):
     """A server, and a client agent whose own token may write nodes, but no services."""
 
     def configure(config):
         return evolve(config, acl=evolve(acl, agent=ROOT if config.server else AGENT))
 
-    async with open_cluster(*STANDARD, servers=1, configure=configure) as cluster:
+    async with open_cluster(*STANDARD, *added_features, servers=1, configure=configure) as cluster:
         await trio.sleep(2)
         await create(cluster, OWN_NODE, AGENT)
         yield cluster
@@ -225,24 +214,6 @@ async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autoj
         await cluster.nodes["c1"].ask(Hold("web", "1"))
 
 
-@pytest.mark.parametrize("secret", ["", "nodes"], ids=["anonymous", "token"])
-async def test_a_prepared_query_says_that_its_instances_are_hidden(autojump_clock, cluster, secret):
-    """It does so in the same ways as a lookup."""
-    await create(cluster, READ_NODES, "nodes")
-    root, caller = user(cluster, "s1", ROOT), user(cluster, "c1", secret)
-    await root.register(Service("web"))
-    await root.ask(Write(SetQuery(PreparedQuery("id", QueryService("web"), "any-web"))))
-    with pytest.raises(PermissionDenied):
-        await caller.execute_query("any-web")
-    server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
-    response = await server.respond(dns.message.make_query("any-web.query.consul", "A").to_wire())
-    assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()
-    transport = httpx.ASGITransport(build_app(Site(user(cluster, "c1", ""), "c1", "dc1")))
-    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
-        found = await http.get("http://agent/v1/query/any-web/execute")
-    assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
-
-
 @pytest.mark.parametrize("end", ["deregistered", "killed"])
 async def test_an_owner_whose_token_has_ended_gets_its_service_back(autojump_clock, cluster, end):
     """After a rollback the catalog has the port of the old release, and not the dead one."""
@@ -257,28 +228,6 @@ async def test_an_owner_whose_token_has_ended_gets_its_service_back(autojump_clo
         await trio.sleep(5)
         found = await user(cluster, "s1", ROOT).lookup("web")
         assert [1] == [one.service.port for one in found.instances]
-
-
-@pytest.mark.parametrize("replication", ["raft", "gossip"])
-@pytest.mark.parametrize("rules", [None, READ_NODES, WRITE_WEB], ids=["anonymous", "node", "web"])
-async def test_a_missing_permission_is_not_a_missing_service(
-    agent, make_token, replication, rules, autojump_clock
-):
-    """Python and DNS fail; HTTP gives Consul's answer, and says that it is filtered."""
-    await agent.with_token(ROOT).register(Service("web", replication=replication))
-    secret = await make_token(agent, rules) if rules else ""
-    caller = agent.with_token(secret)
-    with pytest.raises(PermissionDenied):
-        await caller.lookup("web")
-    with pytest.raises(PermissionDenied):
-        await anext(aiter(caller.subscribe("web")))
-    server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
-    response = await server.respond(dns.message.make_query("web.service.consul", "A").to_wire())
-    assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()
-    transport = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1")))
-    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
-        found = await http.get("http://agent/v1/health/service/web")
-    assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
 
 
 async def test_permissions_survive_a_restart_without_servers(

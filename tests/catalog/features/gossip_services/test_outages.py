@@ -2,24 +2,15 @@
 
 from __future__ import annotations
 
-from random import Random
-
-import dns.message
-import httpx
 import pytest
 import trio
 from attrs import evolve
-from dns.rcode import Rcode
 
 from catalog import STANDARD, Service, Status, TtlCheck, Unavailable
 from catalog.api import ScopedCatalog
 from catalog.features.local.requests import RegisterLocalCheck
 from catalog.features.services.queries import Checks, Lookup, Nodes, Services
 from catalog.testing import open_cluster
-from catalog_agent.dns.server import DnsServer
-from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.http.app import build_app
-from catalog_agent.http.endpoint import Site
 from tests.catalog.conftest import PATIENCE
 
 WEB = Service("web", replication="gossip")
@@ -36,20 +27,6 @@ async def cluster(autojump_clock):
 async def pair(cluster):
     """The catalogs of the client agents."""
     return [ScopedCatalog(cluster.nodes[name]) for name in ("c1", "c2")]
-
-
-async def get(catalog, path: str) -> httpx.Response:
-    """Send a request to the HTTP interface."""
-    transport = httpx.ASGITransport(build_app(Site(catalog, "agent", "dc1")))
-    async with httpx.AsyncClient(transport=transport) as http:
-        return await http.get(f"http://agent/v1/{path}")
-
-
-async def rcode(catalog, name: str) -> Rcode:
-    """Return the code of the response to a DNS query."""
-    server = DnsServer(catalog, datacenter="dc1", settings=DnsSettings(), random=Random(1))
-    response = await server.respond(dns.message.make_query(f"{name}.consul", "A").to_wire())
-    return dns.message.from_wire(response or b"").rcode()
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
@@ -69,8 +46,6 @@ async def test_a_former_gossip_service_is_not_reported_as_empty(
         await consumer.lookup("web")
     with pytest.raises(Unavailable):
         await consumer.wait_change("web", 1)
-    assert 500 == (await get(consumer, "health/service/web")).status_code
-    assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
 
 
 async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair, autojump_clock):
@@ -83,23 +58,6 @@ async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair, aut
     assert (await consumer.lookup("web", healthy=False)).partial
     with pytest.raises(Unavailable):
         await consumer.lookup("web")
-    for query, status in (("", 200), ("?passing", 500), ("?tag=a", 500)):
-        assert status == (await get(consumer, f"health/service/web{query}")).status_code
-    assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
-
-
-async def test_dns_finds_gossip_services_and_their_nodes_without_servers(
-    cluster, pair, autojump_clock
-):
-    """It does so at once, and later, in any spelling."""
-    provider, consumer = pair
-    await provider.register(WEB)
-    await trio.sleep(1)
-    cluster.partition("s1")
-    for _ in range(10):
-        for name in ("web.service", "wEb.service.dc1", "c1.node"):
-            assert Rcode.NOERROR == await rcode(consumer, name)
-        await trio.sleep(2)
 
 
 async def test_a_subscriber_sees_the_last_instance_go_without_servers(
@@ -175,13 +133,6 @@ async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(
     assert () == (await consumer.lookup("web")).instances
 
 
-async def test_a_cluster_without_servers_reports_a_known_leader(agents):
-    """Some clients discard all other answers."""
-    agent = await agents.start("a", serverless=True)
-    for path in ("health/service/web", "catalog/services", "catalog/nodes"):
-        assert "true" == (await get(agent, path)).headers["X-Consul-KnownLeader"]
-
-
 async def test_an_agent_remembers_the_others_and_knows_when_it_misses_them(
     agents, eventually, tmp_path
 ):
@@ -203,7 +154,6 @@ async def test_an_agent_remembers_the_others_and_knows_when_it_misses_them(
     for read in (Lookup("web"), Services()):
         with pytest.raises(Unavailable):
             await agent.ask(read)
-    assert Rcode.SERVFAIL == await rcode(agent, "web.service")
 
     other = await agents.start("b", serverless=True, bind=other.address)
     await other.register(WEB)

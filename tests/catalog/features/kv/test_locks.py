@@ -36,9 +36,6 @@ from catalog.features.sessions.table import (
 )
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.store.command import Applied, Refusal
-from catalog_agent.features.queries.requests import GetQuery
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
@@ -189,12 +186,3 @@ def test_a_deleted_lock_has_no_holder(held: Registry, write: Write) -> None:
     write(held, DeleteKey("lock"), Acquire("lock", b"", "b"), DestroySession("a"))
 
     assert FencingToken("lock", 2, "b") == held.get("lock").token
-
-
-def test_a_query_ends_with_its_session(held: Registry, write: Write) -> None:
-    """A prepared query may be bound to a session."""
-    write(held, SetQuery(PreparedQuery("q", QueryService("web"), session="a")))
-    assert held.find(GetQuery("q"))[0] is not None
-    write(held, DestroySession("a"))
-
-    assert held.find(GetQuery("q"))[0] is None

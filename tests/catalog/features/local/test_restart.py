@@ -11,7 +11,7 @@ from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.features.local.registrar import Registrar
 from catalog.testing import open_cluster
-from catalog_agent import snapshots
+from tests.catalog.backups import restore, save
 
 
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):
@@ -100,11 +100,11 @@ async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
         server, first, second = (ScopedCatalog(cluster.nodes[one]) for one in ("s1", "c1", "c2"))
         await first.register(Service("web", "ended"))
         await second.register(Service("web", "failed"))
-        backup = b"".join([part async for part in snapshots.save(server)])
+        backup = await save(server)
         await first.deregister("ended")
         await first.register(Service("web", "new"))
         await cluster.crash("c2")
         await trio.sleep(20)
-        await snapshots.restore(server, backup)
+        await restore(server, backup)
         await trio.sleep(5)
         assert ["new"] == [one.service.id for one in (await server.lookup("web")).instances]

@@ -27,7 +27,6 @@ from itertools import permutations
 
 from attrs import define, field
 
-from catalog_agent.features.queries.values import QueryResult
 from rumor.core.messages import Health
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.network import address_of
@@ -155,28 +154,6 @@ class Borders:
             server = self.world.sites.get(name)
             if server is None or peer.address != address_of(server.name, server.datacenter):
                 raise Violation("Crosstalk", f"{site.id} has {peer} among the servers of all")
-
-    def heard(self, site: Site, payload: bytes) -> None:
-        """An agent got an event; it says for which data centre it was."""
-        self.counts["events heard"] += 1
-        if payload.decode() != site.datacenter:
-            raise Violation("Crosstalk", f"{site.id} heard an event of {payload.decode()}")
-
-    # Prepared queries.
-
-    def found(self, site: Site, result: QueryResult, since: float, *, must: bool) -> None:
-        """Check the result of a failover query; with `must` all data centres were reachable."""
-        there = result.datacenter
-        if any(one.node.datacenter != there for one in result.instances):
-            raise Violation("Crosstalk", f"{site.id} found in {there}: {result.instances}")
-        self.counts["found here" if there == site.datacenter else "found elsewhere"] += 1
-        if result.instances or not must:
-            return
-        name = result.query.service.service
-        for datacenter, observer in self.observers.items():
-            if observer.offers(name, since):
-                text = f"{site.id} found no {name}, and {datacenter} has it"
-                raise Violation("Failover", text)
 
     # Writes.
 

@@ -47,10 +47,16 @@ PHASES = 10.0, 30.0, 100.0
 """The durations of a phase in seconds, long enough for gossip to react to the faults."""
 
 
-def run(seed: int, *, datacenters: int = 2, seconds: float = 120.0) -> chaos.Report:
+def run(
+    seed: int,
+    *,
+    datacenters: int = 2,
+    seconds: float = 120.0,
+    users: type[WanWorkload] = WanWorkload,
+) -> chaos.Report:
     """Run a seed, and return a report with any violation."""
     with deterministic(seed), chaos.quiet():
-        federation = Federation.of(Random(seed), datacenters)
+        federation = Federation.of(Random(seed), datacenters, users)
         borders = federation.borders
         report = chaos.report_of(
             seed, federation.world, borders.observers.values(), lambda: federation.play(seconds)
@@ -104,7 +110,7 @@ class Federation:
     workload: WanWorkload
 
     @classmethod
-    def of(cls, random: Random, datacenters: int) -> Self:
+    def of(cls, random: Random, datacenters: int, users: type[WanWorkload] = WanWorkload) -> Self:
         """Create this many data centres, with running users."""
         lans = [Lan(f"dc{one}", clients=("c1", "c2")) for one in range(1, datacenters + 1)]
         observers = {lan.datacenter: Invariants(lambda: world.now) for lan in lans}
@@ -112,6 +118,7 @@ class Federation:
             random,
             config=partial(config_of, datacenters=datacenters),
             watchers={lan: observers[lan.datacenter] for lan in lans},
+            features=users.FEATURES,
         )
         connect(world, list(observers))
         trials = {
@@ -119,7 +126,7 @@ class Federation:
             for lan in lans
         }
         borders = Borders(world, observers, well=dict.fromkeys(observers, 0.0))
-        workload = WanWorkload(borders)
+        workload = users(borders)
         workload.install()
         for one, other in permutations(observers, 2):
             trials[other].workload.install_guests(trials[one].sites["c1"], other)

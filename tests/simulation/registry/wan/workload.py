@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import count
+from typing import ClassVar
 
 import trio
 from attrs import define, field
 
+from catalog import STANDARD, Feature
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.store.write import Write
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.wan.borders import Borders, Fate
-from tests.simulation.registry.workload import SERVICES
 
 __all__ = ["WanWorkload"]
 
@@ -31,7 +30,10 @@ REMOTE_SECONDS = 3.0
 
 @define
 class WanWorkload:
-    """The users of all data centres."""
+    """The users of all data centres. An application adds those of its own features."""
+
+    FEATURES: ClassVar[Sequence[Feature]] = STANDARD
+    """The features of all agents."""
 
     borders: Borders
     stopped: bool = False
@@ -41,11 +43,11 @@ class WanWorkload:
     def install(self) -> None:
         """Start users at all agents."""
         for site in self.borders.world.sites.values():
-            site.scripts += [self.ask_locally, self.tell, self.listen]
+            site.scripts += [self.ask_locally]
             if site.joined:
                 site.scripts.append(self.follow_pool)
             else:
-                site.scripts += [self.ask_remotely, self.write_remotely, self.find_anywhere]
+                site.scripts += [self.ask_remotely, self.write_remotely]
 
     # Availability.
 
@@ -117,53 +119,12 @@ class WanWorkload:
             else:
                 self.borders.fates[mark] = Fate.DONE
 
-    # Prepared queries.
-
-    async def find_anywhere(self, agent: Agent) -> None:
-        """Look for a service here, or else in any other data centre."""
-        others = len(self.borders.observers) - 1
-        service = QueryService(SERVICES[0], Failover(nearest_n=others), only_passing=True)
-        is_there = False
-        while True:
-            await trio.sleep(agent.random.uniform(0.5, 3.0))
-            since, changed = self.borders.world.now, self.borders.changed_at(agent.site, "Reach")
-            try:
-                if not is_there:
-                    query = PreparedQuery("anywhere", service)
-                    is_there = (await agent.ask(Write(SetQuery(query)))).ok
-                    continue
-                result = await agent.execute_query("anywhere")
-            except CatalogError:
-                self.borders.counts["queries unanswered"] += 1
-                continue
-            assert result is not None
-            well = self.borders.all_well(agent.site)
-            well &= self.borders.changed_at(agent.site, "Reach") == changed
-            self.borders.found(agent.site, result, since, must=well)
-
     def elsewhere(self, agent: Agent) -> str:
         """Draw another data centre."""
         others = [one for one in self.borders.observers if one != agent.site.datacenter]
         return agent.random.choice(others)
 
     # Gossip.
-
-    async def tell(self, agent: Agent) -> None:
-        """Fire events, here and elsewhere."""
-        while True:
-            await trio.sleep(agent.random.uniform(10.0, 90.0))
-            there = agent.random.choice(list(self.borders.observers))
-            try:
-                await agent.at(there).fire_event("note", there.encode())
-            except CatalogError:
-                self.borders.counts["events not told"] += 1
-
-    async def listen(self, agent: Agent) -> None:
-        """Check the received events."""
-        while True:
-            await trio.sleep(agent.random.uniform(5.0, 20.0))
-            for event in await agent.events():
-                self.borders.heard(agent.site, event.payload)
 
     async def follow_pool(self, agent: Agent) -> None:
         """Check the failure reports of the WAN pool."""

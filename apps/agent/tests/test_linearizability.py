@@ -109,7 +109,7 @@ class Servers:
         arguments += [str(self.supervisor.directory / name)]
         for other in NAMES:
             arguments += ["--join", self.address(other)] if other != name else []
-        self.children[name] = self.supervisor.start(name, "catalog", "agent", *arguments)
+        self.children[name] = self.supervisor.start(name, "catalog_agent", "agent", *arguments)
 
     async def inject_faults(self, random: Random, counts: Counter[str]) -> None:
         """Kill and pause one after the other, never more than one at a time."""

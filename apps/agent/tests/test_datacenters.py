@@ -23,6 +23,8 @@ from catalog.wan.requests import Datacenters
 from catalog_agent.cli import main
 from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.features.events import Events, FireEvent
+from catalog_agent.features.queries.requests import ExecuteQuery
 from catalog_agent.features.queries.table import SetQuery
 from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog_agent.http.app import build_app
@@ -169,7 +171,7 @@ async def test_a_query_without_local_instances_fails_over(web, ask, home):
     assert (Rcode.NOERROR, ["10.0.0.9"]) == await ask("near.query.consul")
     assert ["1 1 80 0a000009.addr.away.consul."] == (await ask("near.query.consul", "SRV"))[1]
     async with connect(home.address) as user:
-        result = await user.execute_query("near")
+        result = (await user.ask(ExecuteQuery("near"))).value
         assert result is not None
         assert ("away", 1, 80) == (
             result.datacenter,
@@ -177,7 +179,7 @@ async def test_a_query_without_local_instances_fails_over(web, ask, home):
             result.instances[0].service.port,
         )
         await home.register(Service("web", address="10.0.0.1"))
-        result = await user.execute_query("near")
+        result = (await user.ask(ExecuteQuery("near"))).value
         assert result is not None
         assert ("home", 0) == (result.datacenter, result.failovers)
     assert (Rcode.NOERROR, ["10.0.0.1"]) == await ask("near.query.consul")
@@ -234,3 +236,12 @@ async def test_invalid_remote_requests_are_refused_in_one_line(run):
         status, out, err = await run(line)
         assert (1, "", 1) == (status, out, err.count("\n"))
         assert says in err
+
+
+async def test_an_event_is_fired_only_in_the_data_centre_that_it_names(home: Agent) -> None:
+    """A user's connection to an agent is enough."""
+    async with connect(home.address) as user:
+        fired = await user.at("away").ask(FireEvent("deploy"))
+
+    assert [fired.id] == [one.id for one in (await home.at("away").ask(Events())).events]
+    assert () == (await home.ask(Events())).events

@@ -1,0 +1,57 @@
+"""Waiting requests of the agent end with their permissions."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import httpx
+import trio
+
+from catalog import PermissionDenied
+from catalog_agent.features.events import FireEvent
+from catalog_agent.features.events.requests import Events
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
+from tests.catalog.features.acl.test_lasting_requests import REVOCATIONS, TOKEN, change, root
+
+__all__ = ["root"]  # fixtures
+
+
+@REVOCATIONS
+async def test_the_log_stream_ends_with_its_permission(autojump_clock, root, revocation, nursery):
+    """It has no line from after that."""
+
+    async def revoke() -> None:
+        await trio.sleep(1)
+        logging.getLogger("catalog").warning("before")
+        await trio.sleep(1)
+        await change(root, revocation)
+        logging.getLogger("catalog").warning("s3cret")
+
+    nursery.start_soon(revoke)
+    transport = httpx.ASGITransport(build_app(Site(root, "s1", "dc1")))
+    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": "user"}) as web:
+        with trio.fail_after(30):
+            text = (await web.get("http://agent/v1/agent/monitor")).text
+
+    assert "before" in text
+    assert "s3cret" not in text
+
+
+@REVOCATIONS
+async def test_a_wait_returns_no_event_after_a_revocation(
+    autojump_clock, root, revocation, nursery
+):
+    """It fails, or its result is empty."""
+    user = root.with_token(TOKEN.secret)
+
+    async def revoke() -> None:
+        await trio.sleep(1)
+        await change(root, revocation)
+        await root.ask(FireEvent("s3cret"))
+
+    index = (await user.ask(Events())).index
+    nursery.start_soon(revoke)
+    with suppress(PermissionDenied):
+        assert () == (await user.ask(Events(after=index, wait=20.0))).events

@@ -1,0 +1,71 @@
+"""HTTP, DNS and prepared queries tell hidden instances from missing ones."""
+
+from __future__ import annotations
+
+from random import Random
+
+import dns.message
+import httpx
+import pytest
+from dns.rcode import Rcode
+
+from catalog import PermissionDenied, Service
+from catalog.extend import Write
+from catalog_agent.dns.server import DnsServer
+from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.features.queries.requests import ExecuteQuery, result_of
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
+from tests.catalog.features.acl.test_outages import (
+    READ_NODES,
+    ROOT,
+    WRITE_WEB,
+    acl,
+    cluster,
+    create,
+    user,
+)
+
+__all__ = ["acl", "cluster"]  # fixtures
+
+
+@pytest.mark.parametrize("secret", ["", "nodes"], ids=["anonymous", "token"])
+async def test_a_prepared_query_says_that_its_instances_are_hidden(autojump_clock, cluster, secret):
+    """It does so in the same ways as a lookup."""
+    await create(cluster, READ_NODES, "nodes")
+    root, caller = user(cluster, "s1", ROOT), user(cluster, "c1", secret)
+    await root.register(Service("web"))
+    await root.ask(Write(SetQuery(PreparedQuery("id", QueryService("web"), "any-web"))))
+    with pytest.raises(PermissionDenied):
+        result_of(await caller.ask(ExecuteQuery("any-web")))
+    server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
+    response = await server.respond(dns.message.make_query("any-web.query.consul", "A").to_wire())
+    assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()
+    transport = httpx.ASGITransport(build_app(Site(user(cluster, "c1", ""), "c1", "dc1")))
+    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
+        found = await http.get("http://agent/v1/query/any-web/execute")
+    assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+@pytest.mark.parametrize("rules", [None, READ_NODES, WRITE_WEB], ids=["anonymous", "node", "web"])
+async def test_a_missing_permission_is_not_a_missing_service(
+    agent, make_token, replication, rules, autojump_clock
+):
+    """Python and DNS fail; HTTP gives Consul's answer, and says that it is filtered."""
+    await agent.with_token(ROOT).register(Service("web", replication=replication))
+    secret = await make_token(agent, rules) if rules else ""
+    caller = agent.with_token(secret)
+    with pytest.raises(PermissionDenied):
+        await caller.lookup("web")
+    with pytest.raises(PermissionDenied):
+        await anext(aiter(caller.subscribe("web")))
+    server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
+    response = await server.respond(dns.message.make_query("web.service.consul", "A").to_wire())
+    assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()
+    transport = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1")))
+    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
+        found = await http.get("http://agent/v1/health/service/web")
+    assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]

@@ -1,0 +1,66 @@
+"""The permissions of prepared queries."""
+
+from __future__ import annotations
+
+from uuid import uuid4
+
+import pytest
+from attrs import evolve
+
+import rumor
+from catalog import PermissionDenied, Service
+from catalog.features.local.requests import Register
+from catalog.store.write import Write
+from catalog.wan.requests import Datacenters, JoinWan
+from catalog_agent.features.queries.requests import ExecuteQuery, GetQuery, Queries
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
+from tests.catalog.features.acl.test_authorizer import INSTANCES, ROOT
+from tests.catalog.features.acl.test_operations import has_node
+
+
+async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
+    """Callers therefore need no permission for the services that it finds."""
+    await agent.ask(Register(Service("web"), acl_token=ROOT))
+    reader = await make_token(agent, INSTANCES)
+    query = PreparedQuery(str(uuid4()), QueryService("web"), "q", token=reader)
+    await agent.ask(Write(SetQuery(query), acl_token=ROOT))
+
+    result = (await agent.ask(ExecuteQuery("q"))).value
+
+    assert [one.service.name for one in result.instances] == ["web"]
+    assert reader not in repr(result)
+    assert () == (await agent.ask(Queries())).value
+    with pytest.raises(PermissionDenied):
+        await agent.ask(GetQuery(query.id))
+
+
+async def test_a_query_without_a_name_is_open_to_those_who_know_its_id(agent):
+    """Lists leave it out."""
+    query = PreparedQuery(str(uuid4()), QueryService("web"))
+    await agent.ask(Write(SetQuery(query), acl_token=ROOT))
+
+    assert query.id == (await agent.ask(GetQuery(query.id))).value.id
+    assert () == (await agent.ask(Queries())).value
+
+
+async def test_a_query_fails_over_with_its_own_token(agents, acl, eventually):
+    """Its caller has none, and does not see that of the query."""
+    acl = evolve(acl, primary_datacenter="dc1")
+    wan = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local(), "acl": acl}
+    here = await agents.start_server("s1", bootstrap_expect=1, **wan)
+    await eventually(lambda: has_node(here, "s1"))
+    there = await agents.start_server("s2", bootstrap_expect=1, datacenter="dc2", **wan)
+    await here.ask(JoinWan((there.address_wan,), acl_token="root"))
+
+    async def joined() -> bool:
+        return all([len(await one.ask(Datacenters())) == 2 for one in (here, there)])
+
+    await eventually(joined)
+
+    await there.with_token("root").register(Service("web"))
+    service = QueryService("web", Failover(datacenters=("dc2",)))
+    query = PreparedQuery(str(uuid4()), service, "q", token="root")
+    await here.ask(Write(SetQuery(query), acl_token="root"))
+    result = (await here.ask(ExecuteQuery("q"))).value
+    assert (1, "<hidden>") == (len(result.instances), result.query.token)

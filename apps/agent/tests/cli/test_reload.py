@@ -1,0 +1,71 @@
+"""A running agent reloads its file."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+from benchmarks.cluster import free_ports
+from catalog import connect
+from catalog.cluster.requests import Leave, Reload
+from catalog.features.services.reconcile import SERVERS
+from tests.catalog.config.test_reload import PATIENCE
+
+
+def write(path: Path, address: str, services: str, *, more: str = "") -> None:
+    """Write the configuration file of a single server."""
+    path.write_text(
+        f'name = "s1"\nserver = true\nbootstrap_expect = 1\nbind = "{address}"\n{more}\n'
+        + "".join(f'[[service]]\nname = "{name}"\n' for name in services.split())
+    )
+
+
+def start(path: Path) -> subprocess.Popen[str]:
+    """Start an agent with a file, as a process."""
+    line = [sys.executable, "-m", "catalog_agent", "agent", "--config", str(path)]
+    return subprocess.Popen(line, stderr=subprocess.PIPE, text=True)
+
+
+@pytest.mark.long
+async def test_services_follow_the_file(tmp_path, eventually):
+    """SIGHUP or a request reloads it; restart-only settings are named, invalid ones refused."""
+    path, address = tmp_path / "agent.toml", f"127.0.0.1:{free_ports(1)[0]}"
+    write(path, address, "web db")
+    with start(path) as process:
+        try:
+            assert process.stderr is not None
+            for said in process.stderr:
+                if "listens on" in said:
+                    break
+            async with connect(address) as client:
+
+                async def has(*names: str) -> bool:
+                    return set(names) == set(await client.services()) - {SERVERS}
+
+                await eventually(lambda: has("web", "db"))
+                write(path, address, "web mail", more="hold = 3.0")
+                process.send_signal(signal.SIGHUP)
+                await eventually(lambda: has("web", "mail"))
+                write(path, address, "web", more="hold = 4.0\nlog_level = 'debug'")
+                assert (
+                    "log_level is debug",
+                    "needs a restart: hold",
+                    "service mail is deregistered",
+                ) == await client.ask(Reload())
+                path.write_text("nonsense")
+                with pytest.raises(ValueError, match=r"agent\.toml"):
+                    await client.ask(Reload())
+                assert await has("web")
+                await client.ask(Leave())
+            with trio.fail_after(PATIENCE):
+                out, err = await trio.to_thread.run_sync(process.communicate)
+        finally:
+            process.kill()
+
+    assert (0, True) == (process.returncode, out is None)
+    assert "Traceback" not in err
