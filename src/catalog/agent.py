@@ -16,7 +16,7 @@ from catalog.features.acl.dns_token import ForDns
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.checks import Status
 from catalog.node.running import RunningNode
-from catalog.node.statistics import NodeStatistics
+from catalog.statistics import NodeStatistics
 
 
 @frozen

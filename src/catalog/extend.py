@@ -9,7 +9,7 @@ from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth, Role
 from catalog.node.base import BaseNode
 from catalog.node.part import Guard, Part
-from catalog.node.statistics import Gauge
+from catalog.statistics import Gauge
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import FILTERED, HIDDEN, OPEN, READ, WRITE, Access, Caller, Need, need
 from catalog.rpc.request import (

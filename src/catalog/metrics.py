@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Final, Protocol
 
 import quorum
-from catalog.node.statistics import Gauge, NodeStatistics
+from catalog.statistics import Gauge, NodeStatistics
 from quorumkit.extras import from_extra
 
 with from_extra("metrics"):

@@ -15,7 +15,7 @@ import trio
 from attrs import frozen
 
 from catalog.node.part import Part
-from catalog.node.statistics import Gauge
+from catalog.statistics import Gauge
 from quorumkit.certificates import Certificates, Expiry
 
 log = logging.getLogger("catalog")

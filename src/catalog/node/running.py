@@ -43,7 +43,7 @@ from catalog.node.certificate_expiry import CertificateExpiry
 from catalog.node.part import Part, guard_of, protected_handlers
 from catalog.node.server import SERVER_REQUESTS, RunningServer, ServerPlan, ServerTask
 from catalog.node.shared_reads import SharedReads
-from catalog.node.statistics import NodeStatistics
+from catalog.statistics import NodeStatistics
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled

@@ -24,7 +24,7 @@ from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import RESTORED, node_of
 from catalog.node.part import Part
-from catalog.node.statistics import Gauge
+from catalog.statistics import Gauge
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
 
 if TYPE_CHECKING:
