@@ -7,6 +7,8 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
@@ -84,6 +86,62 @@ def test_the_sources_have_no_open_tasks():
     task = re.compile(rb"\b(TODO|FIXME|XXX)\b|NotImplementedError")
 
     assert [] == [name_of(path) for path in SOURCES if task.search(path.read_bytes())]
+
+
+def imports_by_module(roots: list[Path]) -> dict[str, set[str]]:
+    """Return the modules that each one imports: in its stub, in functions and for types, too."""
+    files = {
+        path: ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        for root in roots
+        for path in (*root.rglob("*.py"), *root.rglob("*.pyi"))
+    }
+    imports: dict[str, set[str]] = {module: set() for module in files.values()}
+    for path, module in files.items():
+        package = module if path.stem == "__init__" else module.rpartition(".")[0]
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Import):
+                imports[module] |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                source = resolve_name("." * node.level + (node.module or ""), package)
+                names = (f"{source}.{alias.name}" for alias in node.names)
+                imports[module] |= {name if name in imports else source for name in names}
+    return imports
+
+
+def import_cycle(*roots: Path) -> list[str]:
+    """Return modules of which each imports the next, and the last is the first; or else none."""
+    try:
+        TopologicalSorter(imports_by_module(list(roots))).prepare()
+    except CycleError as error:
+        return list(reversed(error.args[1]))
+    return []
+
+
+def test_no_files_import_each_other_in_a_circle():
+    """This holds for the library and the applications, also for type checking alone."""
+    assert [] == import_cycle(ROOT / "src", *ROOT.glob("apps/*/src"))
+
+
+@pytest.mark.parametrize(
+    "back",
+    [
+        "import top.one",
+        "from . import one",
+        "from top import name",
+        "if TYPE_CHECKING:\n    from top.one import name",
+        "def later():\n    from top import one",
+    ],
+)
+def test_each_kind_of_import_can_close_a_circle(tmp_path, back):
+    """The check above reads stubs, functions and the imports for type checkers."""
+    (top := tmp_path / "top").mkdir()
+    (top / "__init__.pyi").write_text("from top.one import name as name")
+    (top / "one.py").write_text("from top import two")
+    (top / "two.py").write_text("")
+    assert [] == import_cycle(tmp_path)
+
+    (top / "two.py").write_text(back)
+    assert {"top.one", "top.two"} <= set(import_cycle(tmp_path))
 
 
 def impurities(path: Path) -> Iterator[str]:

@@ -10,9 +10,7 @@ import trio
 from attrs import asdict, field, frozen
 
 import quorum
-from catalog.api import Catalog, ScopedCatalog
-from catalog.features.acl.control import AccessControl
-from catalog.features.acl.dns_token import ForDns
+from catalog.api import ScopedCatalog
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.checks import Status
 from catalog.node.running import RunningNode
@@ -36,7 +34,6 @@ class Agent(ScopedCatalog):
         super().__init__(node)
         self.node = node
         """The node that runs the standard features."""
-        self._access = node.part(AccessControl)
 
     @property
     def name(self) -> str:
@@ -65,16 +62,6 @@ class Agent(ScopedCatalog):
 
     raft = server
 
-    @property
-    def for_dns(self) -> Catalog:
-        """The catalog for the DNS interface, which has a token of its own."""
-        return ScopedCatalog(ForDns(self.node, self._access))
-
-    @property
-    def for_configured_services(self) -> Catalog:
-        """The catalog with the present token for the services of the configuration file."""
-        return self.with_token(self._access.tokens.services)
-
     async def wait_leader(self) -> str:
         """See `RunningNode.wait_leader`."""
         return await self.node.wait_leader()
@@ -94,10 +81,6 @@ class Agent(ScopedCatalog):
     def renew_certificates(self) -> datetime | None:
         """See `RunningNode.renew_certificates`."""
         return self.node.renew_certificates()
-
-    def set_report_only(self, *, enabled: bool) -> None:
-        """Change `AccessConfig.report_only` without a restart."""
-        self._access.set_report_only(enabled=enabled)
 
     def statistics(self) -> AgentStatistics:
         """Return numbers for monitoring."""

@@ -32,6 +32,23 @@ STANDARD: Final = (
 """The features of `open_catalog`. A feature comes after those whose tables or parts it uses."""
 
 
+def standard_with(*features: Feature) -> tuple[Feature, ...]:
+    """Return `STANDARD` and these features; one that only has other settings takes its place."""
+    chosen = list(STANDARD)
+    for feature in features:
+        for place, usual in enumerate(STANDARD):
+            if chosen[place] is usual and _declarations(usual) == _declarations(feature):
+                chosen[place] = feature
+                break
+        else:
+            chosen.append(feature)
+    return tuple(chosen)
+
+
+def _declarations(feature: Feature) -> tuple[object, ...]:
+    return feature.name, *feature.tables, *feature.commands, *feature.queries, *feature.requests
+
+
 @asynccontextmanager
 async def open_catalog(
     config: AgentConfig,
@@ -41,8 +58,12 @@ async def open_catalog(
 ) -> AsyncIterator[Agent]:
     """Run an agent with the `STANDARD` features, and any further ones, until the block ends.
 
+    A standard feature with other settings takes the place of the usual one, as in
+    `open_catalog(config, local(enable_script_checks=True))` with `catalog.features.local.local`.
+
     A server is ready before its cluster has formed: requests are held for `config.hold` seconds.
     Use `Agent.wait_leader` to wait for longer. `open_node` describes the arguments and the errors.
     """
-    async with open_node(config, *STANDARD, *features, discover=discover, reload=reload) as node:
+    features = standard_with(*features)
+    async with open_node(config, *features, discover=discover, reload=reload) as node:
         yield Agent(node)

@@ -35,10 +35,12 @@ class Agents:
     scopes: dict[str, trio.CancelScope] = field(factory=dict)
     ended: dict[str, trio.Event] = field(factory=dict)
 
-    def open(self, name: str, **settings: Any) -> AbstractAsyncContextManager[Agent]:
-        """Open an agent in the test itself."""
+    def open(
+        self, name: str, features: Sequence[Feature] = (), **settings: Any
+    ) -> AbstractAsyncContextManager[Agent]:
+        """Open an agent in the test itself, with further features for this one alone."""
         settings = {"bind": "127.0.0.1:0", "gossip": rumor.Config.local(), **settings}
-        return open_catalog(AgentConfig(name, **settings), *self.features)
+        return open_catalog(AgentConfig(name, **settings), *self.features, *features)
 
     async def start(self, name: str, **settings: Any) -> Agent:
         """Start an agent on a free port, with fast gossip."""

@@ -15,7 +15,7 @@ from typing import Any, Self, TypeGuard, cast
 from uuid import UUID
 
 from attrs import Attribute, evolve, field, frozen
-from attrs.validators import instance_of, optional
+from attrs.validators import instance_of
 
 import quorum.config
 import rumor.config
@@ -29,8 +29,6 @@ from catalog.limits import WILDCARDS, check_meta, check_name, frozen_mapping
 from quorumkit.addresses import is_srv_name
 from rumor.keyring import KEY_BYTES
 
-GOSSIP_SERVICES_BYTES_MAX = 1024 * 1024
-"""Half of what gossip carries for one member; the rest is for the results of checks."""
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
 
@@ -49,6 +47,12 @@ META_BYTES_MAX = 256
 def is_loopback(host: str) -> bool:
     """Return true if only this machine can reach an address."""
     return host in ("localhost", "::1") or host.startswith("127.")
+
+
+def check_duration(name: str, value: object) -> None:
+    """Raise `ConfigError` unless a setting is a number of seconds above 0."""
+    if not _is_number(value) or not 0 < value < 86400 * 366:
+        raise ConfigError(f"{name} must be a number of seconds above 0, not {value!r}")
 
 
 def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
@@ -80,8 +84,7 @@ def _check_datacenter(_self: AgentConfig, _attribute: Attribute[Any], value: obj
 
 
 def _check_duration(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
-    if not _is_number(value) or not 0 < value < 86400 * 366:
-        raise ConfigError(f"{attribute.name} must be a number of seconds above 0, not {value!r}")
+    check_duration(attribute.name, value)
 
 
 def _check_retry_join(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
@@ -133,7 +136,7 @@ def _strings(value: Iterable[str]) -> tuple[str, ...]:
 
 @frozen
 class AgentConfig:
-    """Settings of one agent; see `open_catalog`."""
+    """Settings of one agent; see `open_catalog`. Each feature takes its own settings."""
 
     name: str = field(validator=_check_name)
     """The name of the agent and its node, unique in the cluster."""
@@ -160,11 +163,6 @@ class AgentConfig:
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
     """Seconds for which the agent tries to join before it fails to start; 0: one attempt. Unlike
     in Consul, the addresses are in `join`."""
-    leave_on_terminate: bool | None = field(
-        default=None, kw_only=True, validator=optional(instance_of(bool))
-    )
-    """True if `catalog agent` leaves the cluster at SIGTERM and SIGINT. `None`: clients leave;
-    servers transfer leadership, stop, and stay voters, so that they can come back."""
     bootstrap_expect: int = field(default=0, kw_only=True)
     """The number of servers that bootstrap the cluster together: 1, or better 3 or 5. It must be
     the same on all of them. Servers that have data ignore it. A server that finds an existing
@@ -181,23 +179,8 @@ class AgentConfig:
     node_id: str = field(default="", kw_only=True, validator=_check_node_id)
     """The UUID of this node. Empty: the agent chooses one at its first start, and keeps it in
     `data_dir`."""
-    maintenance: str | None = field(default=None, kw_only=True)
-    """Start in maintenance mode, for this reason: no consumer uses the node's services until
-    `Catalog.maintain(enable=False)`. `None`: start in the mode in which the agent stopped."""
     hold: float = field(default=7.0, kw_only=True, validator=_check_duration)
     """Seconds for which a request waits for a leader before it fails; longer than an election."""
-    sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
-    """Seconds between two full comparisons of the agent's registrations with the catalog."""
-    reconcile_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
-    """Seconds between two full comparisons of gossip with the catalog by the leader."""
-    eviction_share: float | None = field(default=None, kw_only=True)
-    """Protection against mass eviction; the same on all servers. If nodes with more than this share
-    of all instances (0.3: three in ten) fail within `eviction_window` seconds, nodes that fail stay
-    in use until fewer are failed. `None`: no protection."""
-    eviction_window: float = field(default=60.0, kw_only=True, validator=_check_duration)
-    """The period in which failures count towards `eviction_share`."""
-    coordinate_interval: float = field(default=15.0, kw_only=True, validator=_check_duration)
-    """Seconds between two updates of this node's network coordinate in the catalog, at least."""
     acl: AccessConfig = field(
         default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
     )
@@ -225,16 +208,8 @@ class AgentConfig:
     centres."""
     encrypt_wan: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
     """The encryption key of the WAN gossip pool, the same on all servers of all data centres."""
-    enable_script_checks: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """Allow checks that run programs. Every client that can register a check can then run any
-    program as the user of this agent."""
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
     """Connections for requests that one host may open to this agent."""
-    gossip_services_bytes_max: int = field(
-        default=256 * 1024, kw_only=True, validator=instance_of(int)
-    )
-    """Size of this agent's services with gossip replication, up to 1 MiB; every agent has a copy.
-    It counts their definitions, so the result of a check never displaces a service."""
     autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
     """The thresholds by which the leader adds voters and removes lost servers."""
     raft: quorum.config.Config = field(default=RAFT, kw_only=True)
@@ -256,16 +231,11 @@ class AgentConfig:
             )
         if self.serverless and (self.server or self.acl.enabled):
             raise ConfigError("a serverless agent can neither be a server nor use access control")
-        share = self.eviction_share
-        if share is not None and not (isinstance(share, float) and 0 < share < 1):
-            raise ConfigError(f"eviction_share must be above 0 and below 1, not {share!r}")
         given = [file is not None for file in (self.tls_ca, self.tls_cert, self.tls_key)]
         if any(given) and not all(given):
             raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
         if self.connections_per_host_max < 1:
             raise ConfigError("connections_per_host_max must be at least 1")
-        if not 0 <= self.gossip_services_bytes_max <= GOSSIP_SERVICES_BYTES_MAX:
-            raise ConfigError(f"gossip_services_bytes_max must be 0 to {GOSSIP_SERVICES_BYTES_MAX}")
         self._check_addresses()
 
     def _check_addresses(self) -> None:
@@ -298,11 +268,6 @@ class AgentConfig:
     def pool_wan(self) -> str:
         """The name of the WAN gossip pool, which no data centre can have."""
         return f"{self.cluster}/*"
-
-    @property
-    def leaves(self) -> bool:
-        """True if `catalog agent` leaves the cluster at SIGTERM and SIGINT."""
-        return not self.server if self.leave_on_terminate is None else self.leave_on_terminate
 
     @property
     def certificate_names(self) -> tuple[str, str]:

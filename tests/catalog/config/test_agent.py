@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -89,15 +88,6 @@ def test_a_dev_agent_is_a_server_by_itself():
 def test_a_server_with_data_needs_no_bootstrap_setting():
     """The agent checks at startup whether the directory has data."""
     assert AgentConfig("a", server=True, data_dir="x").data_dir is not None
-
-
-def test_servers_stop_and_clients_leave():
-    """This is the default at a signal, and a setting overrides it."""
-    server: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
-
-    assert [False, True] == [AgentConfig("a", **server).leaves, AgentConfig("a").leaves]
-    assert AgentConfig("a", **server, leave_on_terminate=True).leaves
-    assert not AgentConfig("a", leave_on_terminate=False).leaves
 
 
 def test_no_two_pools_of_gossip_have_the_same_label():

@@ -88,8 +88,6 @@ def config_of(name: str, datacenter: str) -> AgentConfig:
         cluster="simulated",
         gossip=rumor.Config.local(),
         raft=RAFT,
-        sync_interval=5.0,
-        reconcile_interval=5.0,
         autopilot=AutopilotConfig(interval=2.0),
     )
 

@@ -14,22 +14,26 @@ from random import Random
 from typing import Any, Protocol, TypeVar
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 import quorum
 import quorum.storage
 import rumor
-from catalog import STANDARD, Feature, RunningNode
+from catalog import Feature, RunningNode
 from catalog.api import Catalog
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
+from catalog.features.local import local
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
+from catalog.features.services import SERVICES
+from catalog.features.services.reconciler import Reconciler
 from catalog.node.compose import compose
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch
+from catalog.standard import standard_with
 from catalog.store.command import Applied
 from catalog.store.replica import Replica
 from catalog.store.snapshot import Image
@@ -179,6 +183,12 @@ class Sockets:
         await trio.sleep_forever()
 
 
+EAGER = standard_with(
+    local(sync_interval=5.0), evolve(SERVICES, on_server=[partial(Reconciler, interval=5.0)])
+)
+"""The standard features, with intervals that make everything happen often."""
+
+
 @define(eq=False)
 class Site:
     """A machine, and the agent that runs on it."""
@@ -188,7 +198,7 @@ class Site:
     network: Network
     config: AgentConfig
     watch: Watcher
-    features: Sequence[Feature] = STANDARD
+    features: Sequence[Feature] = EAGER
     process: Process | None = None
     agent: Agent | None = None
     receiver: Receiver | None = None

@@ -7,9 +7,9 @@ import io
 import pytest
 from rich.console import Console
 
-from catalog_agent.demo.display import Lines, choose, showing
+from catalog_agent.demo.display import Lines, showing
 from catalog_agent.demo.load import Ledger
-from catalog_agent.demo.panel import Panel
+from catalog_agent.demo.panel import Panel, choose
 from catalog_agent.demo.scene import Scene, ServerState
 
 

@@ -31,6 +31,8 @@ FLUSH_COMMANDS_MAX: Final = 5
 """Log entries in one flush, with `COORDINATES_MAX` nodes each, as in Consul."""
 WAITING_MAX: Final = 65_536
 """Nodes whose coordinates can wait; more are refused."""
+UPDATE_SECONDS: Final = 15.0
+"""The least time between two updates of a node's coordinate, as in Consul."""
 
 
 @request(Answerer.LEADER, needs=need("node", WRITE, "coordinate.node"))
@@ -44,9 +46,9 @@ class UpdateCoordinate(Request[None]):
 class CoordinateBatches(Part):
     """The coordinates that wait to be written."""
 
-    def __init__(self, server: RunningServer) -> None:
+    def __init__(self, server: RunningServer, interval: float = UPDATE_SECONDS) -> None:
         self._server = server
-        self._interval = server.node.config.coordinate_interval / 3
+        self._interval = interval / 3
         self._waiting: dict[str, Coordinate] = {}
 
     @answers(UpdateCoordinate)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from catalog.errors import CatalogError
-from catalog.features.coordinates.batches import UpdateCoordinate
+from catalog.features.coordinates.batches import UPDATE_SECONDS, UpdateCoordinate
 from catalog.features.coordinates.values import Coordinate
 from catalog.node.part import Part
 
@@ -32,7 +32,8 @@ MOVED_SECONDS: Final = 0.0001
 class CoordinateUpdates(Part):
     """Sends the coordinate when it has changed."""
 
-    def __init__(self, node: RunningNode) -> None:
+    def __init__(self, node: RunningNode, interval: float = UPDATE_SECONDS) -> None:
+        self._interval = interval
         self._node = node
         self._sent: Coordinate | None = None
 
@@ -40,7 +41,7 @@ class CoordinateUpdates(Part):
         """Send updates until cancelled."""
         node = self._node
         while not node.config.serverless:
-            least = max(node.config.coordinate_interval, len(node.gossip.members) / RATE_MAX)
+            least = max(self._interval, len(node.gossip.members) / RATE_MAX)
             await trio.sleep(least * node.random.uniform(0.75, 1.25))
             here = Coordinate.of(node.name, node.gossip.coordinate)
             if self._sent is None or _has_moved(self._sent, here):

@@ -9,7 +9,6 @@ from typing import Final
 import trio
 
 import rumor
-from catalog.config.agent import AgentConfig
 from catalog.errors import ProtocolError
 from catalog.features.gossip_services.view import PREFIX, GossipView, NodeChecks, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
@@ -31,10 +30,16 @@ class RecordPublisher:
     """Keeps the records of this agent equal to its registrations with gossip replication."""
 
     def __init__(
-        self, local: LocalState, gossip: rumor.Agent, view: GossipView, config: AgentConfig
+        self,
+        local: LocalState,
+        gossip: rumor.Agent,
+        view: GossipView,
+        *,
+        bytes_max: int,
+        serverless: bool,
     ) -> None:
-        self.serverless = config.serverless
-        self._bytes_max = config.gossip_services_bytes_max
+        self.serverless = serverless
+        self._bytes_max = bytes_max
         self._local = local
         self._gossip = gossip
         self._view = view
@@ -103,8 +108,9 @@ class RecordPublisher:
         if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
             raise ProtocolError(
                 f"service {key!r} is too large for gossip: this agent's services would take "
-                f"{total} bytes, and the limit is {self._bytes_max}; nothing changed: raise "
-                f"gossip_services_bytes_max, or shorten or deregister some"
+                f"{total} bytes, and the limit is {self._bytes_max}; nothing changed: shorten or "
+                f"deregister some, or raise the limit with gossip_services(bytes_max=...) or, in "
+                f"the agent's file, with gossip_services_bytes_max"
             )
 
     def _size(self, key: str) -> int:

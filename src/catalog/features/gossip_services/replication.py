@@ -18,14 +18,22 @@ if TYPE_CHECKING:
 class GossipReplication(Publishing):
     """The instances with gossip replication, as this agent knows them."""
 
-    def __init__(self, node: RunningNode) -> None:
+    def __init__(self, node: RunningNode, *, bytes_max: int) -> None:
         self._node = node
+        self._bytes_max = bytes_max
         self.view = GossipView(node.config, node.gossip, node.agents)
         """The instances of all living agents."""
 
     def publisher_for(self, local: LocalState) -> RecordPublisher:
         """See `Publishing.publisher_for`."""
-        return RecordPublisher(local, self._node.gossip, self.view, self._node.config)
+        node = self._node
+        return RecordPublisher(
+            local,
+            node.gossip,
+            self.view,
+            bytes_max=self._bytes_max,
+            serverless=node.config.serverless,
+        )
 
     def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
         """Merge the gossip instances into the reads of this data centre."""

@@ -24,8 +24,8 @@ from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import RESTORED, node_of
 from catalog.node.part import Part
-from catalog.statistics import Gauge
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
+from catalog.statistics import Gauge
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
@@ -47,22 +47,25 @@ class Registrar(Registrations):
 
     local: LocalState
 
-    def __init__(self, node: RunningNode) -> None:
+    def __init__(
+        self, node: RunningNode, *, interval: float, scripts: bool, maintenance: str | None
+    ) -> None:
         config = node.config
         publishing = node.find_part(Publishing)  # type: ignore[type-abstract]
         self._node = node
+        self._scripts = scripts
         self.anti_entropy = AntiEntropy(
             node_of(node.agents.me),
             node.ask_as_agent,
-            interval=config.sync_interval,
+            interval=interval,
             random=node.random,
             files=open_registration_files(config),
             agents=lambda: sum(one.alive for one in node.agents.known.values()),
             publisher=None if publishing is None else publishing.publisher_for,
         )
         self.local = self.anti_entropy.local
-        if config.maintenance is not None:
-            self.local.maintain(NODE, config.maintenance)
+        if maintenance is not None:
+            self.local.maintain(NODE, maintenance)
         self._cache = LookupCache(
             node.relay, node.nursery, node.random, authorized=config.acl.enabled
         )
@@ -84,9 +87,7 @@ class Registrar(Registrations):
     async def run(self) -> None:
         """Run the checks, and keep the catalog in agreement with the registrations."""
         node = self._node
-        checks = CheckRunner(
-            self.anti_entropy, random=node.random, scripts=node.config.enable_script_checks
-        )
+        checks = CheckRunner(self.anti_entropy, random=node.random, scripts=self._scripts)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.anti_entropy.run)
             nursery.start_soon(self.anti_entropy.follow, node.agents)

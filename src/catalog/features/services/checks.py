@@ -33,13 +33,6 @@ GOSSIP_CHECK = "serfHealth"
 """The ID of the check that has the health of a node as gossip reports it; the same as in Consul."""
 
 
-KEPT_OUTPUT = (
-    "Agent not live or unreachable; it is kept in use, since too many failed at once "
-    "(protection against mass eviction)"
-)
-"""The output of that check while it is only passing because of the protection."""
-
-
 class Status(enum.Enum):
     """The status of a check, a service or a node; `worst` compares them."""
 

@@ -6,20 +6,16 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 import rumor
 from catalog.features.services.commands import DeregisterNode
-from catalog.features.services.protection import EvictionGuard
 from catalog.features.services.reconcile import RESTORED, SERVERS, MemberView, node_of, reconcile
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
-from catalog.features.services.values import NodeView
 from catalog.node.part import Part
-from catalog.store.command import Command
 from catalog.store.transactions import batches
 
 if TYPE_CHECKING:
@@ -28,19 +24,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("catalog")
 
+RECONCILE_SECONDS: Final = 60.0
+"""The time between two full comparisons of gossip with the catalog, as in Consul."""
+
 
 class Reconciler(Part):
     """Makes the catalog agree with gossip while this server leads."""
 
-    def __init__(self, server: RunningServer) -> None:
-        config = server.node.config
-        share, window = config.eviction_share, config.eviction_window
+    def __init__(self, server: RunningServer, interval: float = RECONCILE_SECONDS) -> None:
         self._server = server
         self._agents = server.node.agents
-        self._guard = None if share is None else EvictionGuard(share, window)
-        """The protection against mass eviction, if it is enabled."""
-        self._term = 0
-        """The term in which the guard was created."""
+        self._interval = interval
 
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""
@@ -69,31 +63,11 @@ class Reconciler(Part):
             operations = tuple(
                 one for one in operations if type(one) is not DeregisterNode or one.node in known
             )
-        for command in batches(self._guarded(operations, nodes, members)):
+        for command in batches(operations):
             applied = await self._server.propose(command)
             if not applied.ok:
                 log.info("reconciliation: %s", applied.detail)
-        return self._server.node.config.reconcile_interval
-
-    def _guarded(
-        self,
-        operations: Sequence[Command[Any]],
-        nodes: dict[str, NodeView],
-        members: dict[str, MemberView],
-    ) -> Sequence[Command[Any]]:
-        """Replace evictions if too many nodes failed at once."""
-        if self._guard is None:
-            return operations
-        if self._term != self._server.raft.term:
-            self._term = self._server.raft.term
-            self._guard = EvictionGuard(self._guard.share, self._guard.window)
-        paused = self._guard.eviction_paused
-        admitted = self._guard.admit(operations, nodes, members, now=trio.current_time())
-        if paused != self._guard.eviction_paused:
-            log.warning(
-                "%s", "evictions resume" if paused else "too many nodes failed: evictions pause"
-            )
-        return admitted
+        return self._interval
 
     def _members(self) -> dict[str, MemberView]:
         members = {}

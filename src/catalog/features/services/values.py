@@ -17,7 +17,7 @@ from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
 from catalog.cluster.requests import Role
-from catalog.features.services.checks import GOSSIP_CHECK, KEPT_OUTPUT, Check, Status, worst
+from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, worst
 from catalog.features.services.credentials import public_check
 from catalog.features.services.limits import (
     CHECKS_MAX,
@@ -240,11 +240,6 @@ class Instance:
         return (health is None or health.status is PASSING) and not self.service.terminating
 
     @property
-    def eviction_paused(self) -> bool:
-        """True if the node failed, but stays in use because too many failed at once."""
-        return self.node_health is not None and self.node_health.output == KEPT_OUTPUT
-
-    @property
     def address(self) -> str:
         """The address of the service, or that of its node."""
         return self.service.address or self.node.address
@@ -313,11 +308,6 @@ class View:
     """Increases when this service changes; while it has instances, only then."""
     name: str
     instances: tuple[Instance, ...]
-
-    @property
-    def eviction_paused(self) -> bool:
-        """True if instances on failed nodes stay in use: if one does not respond, try another."""
-        return any(instance.eviction_paused for instance in self.instances)
 
     def select(self, *, healthy: bool = False, tag: str | None = None) -> View:
         """Return a view with the instances that are healthy, or that have a tag."""

@@ -7,6 +7,7 @@ import trio
 import trio.testing
 
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
+from catalog.features.gossip_services import gossip_services
 from catalog.features.local.requests import LocalServices
 from catalog.features.services.queries import Checks, GetNode, Lookup, Services
 from catalog.features.services.table import SERVICE_TABLE
@@ -90,7 +91,7 @@ async def test_keys_sessions_and_locks_say_that_they_need_servers(pair):
 
 async def test_a_service_that_does_not_fit_is_refused(agents):
     """The earlier registration stays."""
-    ann = await agents.start("ann", serverless=True, gossip_services_bytes_max=16_384)
+    ann = await agents.start("ann", serverless=True, features=[gossip_services(bytes_max=16_384)])
     await ann.register(web("one"))
     with pytest.raises(ValueError, match="too large for gossip"):
         await ann.register(web("one", meta={f"k{n}": "v" * 500 for n in range(40)}))

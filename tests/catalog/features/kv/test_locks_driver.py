@@ -143,23 +143,3 @@ async def test_registrations_survive_their_agent_and_removals_too(agents, eventu
     await agents.start("c1", **settings)
     await eventually(is_back)
     await eventually(has_forgotten)
-
-
-@pytest.mark.long
-async def test_when_most_clients_fail_at_once_they_stay_in_use(agents, eventually):
-    """Protection against mass eviction keeps them, and the result reports that."""
-    servers = await agents.start_three(eviction_share=0.3, eviction_window=30.0)
-    names = ["c1", "c2", "c3"]
-    for name in names:
-        client = await agents.start(name, join=[servers["s1"].address])
-        await client.register(Service("web"))
-    for name in names:
-        agents.scopes[name].cancel()
-
-    async def is_frozen() -> bool:
-        found = await servers["s1"].lookup("web")
-        return found.eviction_paused and len(found.instances) >= 2
-
-    await eventually(is_frozen)
-    node = next(one for one in (await servers["s1"].lookup("web")).instances if one.eviction_paused)
-    assert "kept in use" in node.node_health.output

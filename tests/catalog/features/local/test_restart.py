@@ -9,6 +9,7 @@ import catalog
 import rumor
 from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
+from catalog.features.local import local
 from catalog.features.local.registrar import Registrar
 from catalog.testing import open_cluster
 from tests.catalog.backups import restore, save
@@ -41,7 +42,9 @@ async def test_a_restart_keeps_services_passing_and_locks_held(agents):
 
 async def test_a_node_may_start_in_maintenance_mode(agents):
     """Its services are not used until an operator ends the maintenance."""
-    agent = await agents.start("s", server=True, bootstrap_expect=1, maintenance="new disks")
+    agent = await agents.start(
+        "s", server=True, bootstrap_expect=1, features=[local(maintenance="new disks")]
+    )
     await agent.register(Service("web"))
     (instance,) = (await agent.lookup("web", healthy=False)).instances
     assert ["new disks"] == [state.notes for state in instance.node_checks]

@@ -16,12 +16,15 @@ from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
 import quorum
 import rumor
+from catalog import Feature
 from catalog.config import JOIN_SECONDS, UNIX
 from catalog.config.access import AccessConfig
 from catalog.config.addresses import parse_address
 from catalog.config.agent import RAFT, AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
+from catalog.features.gossip_services import BYTES_DEFAULT, gossip_services
+from catalog.features.local import SYNC_SECONDS, local
 from catalog.features.services.checks import Check, GrpcCheck, HttpCheck, Status
 from catalog.features.services.values import Service, ServiceAddress, Weights
 from catalog_agent.dns.settings import DnsSettings
@@ -88,6 +91,20 @@ class Settings:
     """Serve the web page at `/ui/` of the HTTP API."""
     dns: str | None = None
     """`host:port` for DNS (UDP and TCP), usually `127.0.0.1:8600`."""
+    leave_on_terminate: bool | None = field(default=None, kw_only=True)
+    """True if the agent leaves the cluster at SIGTERM and SIGINT. `None`: clients leave; servers
+    transfer leadership, stop, and stay voters, so that they can come back."""
+    maintenance: str | None = field(default=None, kw_only=True)
+    """Start in maintenance mode, for this reason: no consumer uses the node's services until the
+    mode is ended. `None`: start in the mode in which the agent stopped."""
+    sync_interval: float = field(default=SYNC_SECONDS, kw_only=True)
+    """Seconds between two full comparisons of the agent's registrations with the catalog."""
+    enable_script_checks: bool = field(default=False, kw_only=True)
+    """Allow checks that run programs. Every client that can register a check can then run any
+    program as the user of this agent."""
+    gossip_services_bytes_max: int = field(default=BYTES_DEFAULT, kw_only=True)
+    """Size of the definitions of this agent's services with gossip replication, up to 1 MiB; every
+    agent has a copy."""
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
 
@@ -110,6 +127,25 @@ class Settings:
         ids = [service.id for service in self.services]
         for twice in (one for one in ids if ids.count(one) > 1):
             raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
+        self.features()  # they check their own settings
+
+    @property
+    def leaves(self) -> bool:
+        """True if the agent leaves the cluster at SIGTERM and SIGINT."""
+        if self.leave_on_terminate is None:
+            return not self.config.server
+        return self.leave_on_terminate
+
+    def features(self) -> tuple[Feature, ...]:
+        """Return the standard features that have settings, with those of this file."""
+        return (
+            local(
+                sync_interval=self.sync_interval,
+                enable_script_checks=self.enable_script_checks,
+                maintenance=self.maintenance,
+            ),
+            gossip_services(bytes_max=self.gossip_services_bytes_max),
+        )
 
     def missing_extras(self) -> list[str]:
         """Return the extras of quorumkit that these settings need, and that are not installed."""

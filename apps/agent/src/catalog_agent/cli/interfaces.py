@@ -14,6 +14,7 @@ from catalog.config.access import AccessConfig
 from catalog.config.open_ports import if_reachable
 from catalog.errors import StartError
 from catalog_agent.cli.config_file import Settings
+from catalog_agent.dns.token import for_dns
 from catalog_agent.exit_status import NO_START, Failure, sentence
 from catalog_agent.http import HTTP_MODULES
 from quorumkit.addresses import format_address
@@ -112,7 +113,7 @@ async def _start_dns(
     serve = partial(
         serve_dns, datacenter=settings.config.datacenter, settings=settings.dns_settings
     )
-    address: tuple[str, int] = await nursery.start(serve, agent.for_dns, bind)
+    address: tuple[str, int] = await nursery.start(serve, for_dns(agent), bind)
     return address
 
 

@@ -10,6 +10,7 @@ from attrs import evolve
 
 import catalog
 from catalog.errors import CatalogError, NotRegistered
+from catalog.features.acl.control import AccessControl
 from catalog_agent.cli.config_file import RELOADED, Settings
 
 log = logging.getLogger("catalog")
@@ -25,6 +26,7 @@ class Configured:
 
     def __init__(self, agent: catalog.Agent, settings: Settings) -> None:
         self._agent = agent
+        self._access = agent.node.part(AccessControl)
         self._settings = settings
         self._pending = {service.id: "" for service in settings.services}
         """The last error of each service that is not registered yet."""
@@ -41,7 +43,7 @@ class Configured:
 
     def _catalog(self, service_id: str) -> catalog.Catalog:
         token = self._settings.service_tokens.get(service_id)
-        return self._agent.with_token(token) if token else self._agent.for_configured_services
+        return self._agent.with_token(token or self._access.tokens.services)
 
     async def _register(self, service: catalog.Service) -> str:
         try:
@@ -81,7 +83,7 @@ class Configured:
                 lines.append(f"log_level is {new.log_level}")
             acl, wanted = old.config.acl, new.config.acl
             if acl.enabled and wanted.enabled and acl.report_only != wanted.report_only:
-                self._agent.set_report_only(enabled=wanted.report_only)
+                self._access.set_report_only(enabled=wanted.report_only)
                 acl = evolve(acl, report_only=wanted.report_only)
                 old = evolve(old, config=evolve(old.config, acl=acl))
                 lines.append(f"access rules are {'not ' if acl.report_only else ''}enforced")

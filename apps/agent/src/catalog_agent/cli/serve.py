@@ -187,14 +187,15 @@ class Run:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
                 reload = None if self.path is None else self._reload
-                async with open_agent(self.settings.config, reload=reload) as agent:
+                config, features = self.settings.config, self.settings.features()
+                async with open_agent(config, *features, reload=reload) as agent:
                     await self._stay(agent)
                 nursery.cancel_scope.cancel()
 
     async def _stay(self, agent: catalog.Agent) -> None:
-        config = self.settings.config
+        leaves = self.settings.leaves
         self._configured = Configured(agent, self.settings)
-        what = "leaves the cluster" if config.leaves else "stops it"
+        what = "leaves the cluster" if leaves else "stops it"
         log.info("%s listens on %s; SIGTERM or Ctrl-C %s", agent.name, agent.address, what)
         async with trio.open_nursery() as nursery:
             await start_interfaces(agent, self.settings, nursery)
@@ -205,11 +206,9 @@ class Run:
             nursery.cancel_scope.cancel()
         if agent.left.is_set():
             return
-        log.info(
-            "%s; a second signal ends the agent at once", "leaving" if config.leaves else "stopping"
-        )
+        log.info("%s; a second signal ends the agent at once", "leaving" if leaves else "stopping")
         with trio.move_on_after(LEAVE_SECONDS) as limit:
-            await (agent.leave() if config.leaves else agent.hand_over())
+            await (agent.leave() if leaves else agent.hand_over())
         if limit.cancelled_caught:
             log.warning("could not leave within %g s; others will see a failure", LEAVE_SECONDS)
 

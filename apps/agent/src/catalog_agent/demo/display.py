@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
-import os
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
@@ -61,18 +59,6 @@ def state_of(scene: Scene) -> str:
         f"({roles}; {scene.acknowledged} writes acknowledged; "
         f"{scene.consumer.calls} calls answered)"
     )
-
-
-def choose(*, quiet: bool) -> Display:
-    """Return the display that fits standard output."""
-    if quiet:
-        return Display()
-    paintable = sys.stdout.isatty() and os.environ.get("TERM", "dumb") not in ("dumb", "unknown")
-    if paintable and importlib.util.find_spec("rich") is not None:
-        from catalog_agent.demo.panel import Panel  # noqa: PLC0415 - needs rich, an extra
-
-        return Panel()
-    return Lines()
 
 
 @asynccontextmanager

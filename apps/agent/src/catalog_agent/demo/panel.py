@@ -1,7 +1,9 @@
-"""The live panel with servers, consumer, timeline and progress. It needs rich."""
+"""The live panel with servers, consumer, timeline and progress."""
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 
@@ -12,7 +14,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from catalog_agent.demo.display import Display
+from catalog_agent.demo.display import Display, Lines
 from catalog_agent.demo.scene import Moment, Scene
 
 ROLE_STYLES = {
@@ -30,6 +32,14 @@ MARGIN = 14
 OTHER_LINES = 8
 """Lines of the panel that are neither servers, writers, links nor timeline."""
 TIMELINE_LINES_MIN = 4
+
+
+def choose(*, quiet: bool) -> Display:
+    """Return the display that fits standard output."""
+    if quiet:
+        return Display()
+    paintable = sys.stdout.isatty() and os.environ.get("TERM", "dumb") not in ("dumb", "unknown")
+    return Panel() if paintable else Lines()
 
 
 class Panel(Display):

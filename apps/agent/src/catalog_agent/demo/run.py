@@ -19,7 +19,8 @@ from attrs import frozen
 
 import catalog
 from catalog_agent.demo.cluster import Cluster
-from catalog_agent.demo.display import Lines, choose, showing
+from catalog_agent.demo.display import Lines, showing
+from catalog_agent.demo.panel import choose
 from catalog_agent.demo.partition_story import PartitionStory
 from catalog_agent.demo.processes import ChildDied, Supervisor
 from catalog_agent.demo.scene import Scene, Summary

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
+from attrs import evolve
 
 from catalog import Service
+from catalog.features.coordinates import COORDINATES
+from catalog.features.coordinates.batches import CoordinateBatches
 from catalog.features.coordinates.table import Coordinates
+from catalog.features.coordinates.updates import CoordinateUpdates
 from catalog_agent.features.events.requests import EVENTS_MAX, Events, FireEvent
 
 PATIENCE = 40.0
@@ -76,8 +82,13 @@ async def test_few_events_are_remembered_and_big_ones_refused(agents):
 
 async def test_nodes_get_coordinates(agents, eventually):
     """Agents send their coordinates through the leader after a measurement."""
-    first = await agents.start("s1", server=True, bootstrap_expect=1, coordinate_interval=0.3)
-    second = await agents.start("c1", join=[first.address], coordinate_interval=0.3)
+    often = evolve(
+        COORDINATES,
+        on_agent=[partial(CoordinateUpdates, interval=0.3)],
+        on_server=[partial(CoordinateBatches, interval=0.3)],
+    )
+    first = await agents.start("s1", server=True, bootstrap_expect=1, features=[often])
+    second = await agents.start("c1", join=[first.address], features=[often])
 
     async def are_known() -> bool:
         found = (await second.ask(Coordinates())).value

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 from typing import TypeVar
 
+from catalog import Agent, Catalog, RunningNode
+from catalog.api import ScopedCatalog
 from catalog.features.acl.control import AccessControl
-from catalog.node.client import Registry, Scoped
+from catalog.node.client import Scoped
 from catalog.rpc.request import Request
 from catalog.rpc.unchecked import evolve_unchecked
 
@@ -15,12 +17,17 @@ log = logging.getLogger("catalog")
 T = TypeVar("T")
 
 
+def for_dns(agent: Agent) -> Catalog:
+    """Return an agent's catalog with the token for DNS."""
+    return ScopedCatalog(ForDns(agent.node))
+
+
 class ForDns(Scoped):
     """Adds the agent's present DNS token to each request, and logs once if it hides names."""
 
-    def __init__(self, agent: Registry, access: AccessControl) -> None:
-        super().__init__(agent)
-        self._access = access
+    def __init__(self, node: RunningNode) -> None:
+        super().__init__(node)
+        self._access = node.part(AccessControl)
         self._warned = False
 
     async def ask(self, request: Request[T]) -> T:
