@@ -188,3 +188,25 @@ def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -
 def clip(output: str) -> str:
     """Return a text with at most `OUTPUT_CHARS_MAX` characters."""
     return output[:OUTPUT_CHARS_MAX] if isinstance(output, str) else output
+
+
+__all__ = [
+    "check_count",
+    "check_index",
+    "check_interval",
+    "check_meta",
+    "check_name",
+    "check_names",
+    "check_number",
+    "check_optional_name",
+    "check_text",
+    "clip",
+    "duration_range",
+    "each_of",
+    "frozen_mapping",
+    "integer_range",
+    "mapping_field",
+    "seconds",
+    "strings",
+    "text_line",
+]

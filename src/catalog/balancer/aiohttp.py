@@ -87,3 +87,6 @@ async def _receive_if_short(response: aiohttp.ClientResponse) -> None:
     except BaseException:
         response.close()
         raise
+
+
+__all__ = ["Middleware"]

@@ -179,3 +179,6 @@ def _raise_unless_retried(pick: Pick, request: httpx.Request, error: Exception) 
         raise error
     if not pick.retry(error, safe=isinstance(error, NOT_SENT) or _is_repeatable(request)):
         raise type(error)(pick.explain(), request=request) from error
+
+
+__all__ = ["AsyncTransport", "Transport"]

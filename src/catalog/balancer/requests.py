@@ -109,3 +109,6 @@ def _was_not_sent(error: Exception) -> bool:
     """Return true if there was no connection; a refused one is a `ConnectTimeoutError` too."""
     cause = error.args[0] if error.args else None
     return isinstance(cause, MaxRetryError) and isinstance(cause.reason, ConnectTimeoutError)
+
+
+__all__ = ["Adapter"]

@@ -12,6 +12,7 @@ from catalog.config import JOIN_SECONDS
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
+from catalog.features.local import LocalChecks
 from catalog.features.services.checks import HttpCheck, TtlCheck
 from catalog.features.services.values import Service
 from catalog_agent.cli.config_file import Settings, load_settings, parse_settings
@@ -129,3 +130,29 @@ def test_gossip_between_data_centres_begins_with_settings_of_its_own():
     assert rumor.Config.lan() == config.gossip
     with pytest.raises(ConfigError, match=r"\[gossip_wan\] must be a table"):
         parse_settings('name = "s1"\ngossip_wan = 3')
+
+
+def test_servers_stop_and_clients_leave():
+    """This is the default at a signal, and a setting overrides it."""
+    server, client = 'name = "a"\nserver = true\nbootstrap_expect = 1\n', 'name = "a"\n'
+
+    assert [False, True] == [parse_settings(server).leaves, parse_settings(client).leaves]
+    assert parse_settings(server + "leave_on_terminate = true").leaves
+    assert not parse_settings(client + "leave_on_terminate = false").leaves
+
+
+async def test_the_settings_of_features_reach_the_agent(agents):
+    """They stand at the top of the file, beside those of the agent itself."""
+    settings = parse_settings('name = "a"\nmaintenance = "disks"\ngossip_services_bytes_max = 10')
+
+    async with agents.open("a", settings.features(), serverless=True) as agent:
+        (check,) = await agent.ask(LocalChecks())
+        assert "disks" in check.state.output
+        with pytest.raises(ValueError, match="the limit is 10;"):
+            await agent.register(Service("web"))
+
+
+def test_an_invalid_setting_of_a_feature_is_refused_with_the_file():
+    """So `catalog validate` and a reload find it."""
+    with pytest.raises(ConfigError, match="sync_interval must be a number of seconds above 0"):
+        parse_settings('name = "a"\nsync_interval = 0')
