@@ -21,6 +21,7 @@ from catalog.features.acl.requests import (
 from catalog.node.feature import requests_of
 from catalog.store.write import Write
 from catalog_agent.dns.server import serve_dns
+from catalog_agent.dns.token import for_dns
 from catalog_agent.features.events.requests import FireEvent
 from catalog_agent.features.queries.requests import Queries
 from catalog_agent.http import disabled
@@ -84,7 +85,7 @@ async def test_all_requests_agree_with_the_model(agents, nursery, default):
     agent = await start(agents, default)
     await agent.ask(FireEvent("ev", b"event-payload", acl_token="root"))
     address = await nursery.start(
-        partial(serve_dns, datacenter="dc1"), agent.for_dns, "127.0.0.1:0"
+        partial(serve_dns, datacenter="dc1"), for_dns(agent), "127.0.0.1:0"
     )
     app = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1", default)))
     async with (

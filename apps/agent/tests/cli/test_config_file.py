@@ -147,7 +147,7 @@ async def test_the_settings_of_features_reach_the_agent(agents):
 
     async with agents.open("a", settings.features(), serverless=True) as agent:
         (check,) = await agent.ask(LocalChecks())
-        assert "disks" in check.state.output
+        assert "disks" == check.state.notes
         with pytest.raises(ValueError, match="the limit is 10;"):
             await agent.register(Service("web"))
 
