@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from quorum.core.extensions import versions
 from quorum.machine import state_machine
 from quorum.objects.replicated_object import Replicated
 from quorum.objects.schema_in_force import SchemaInForce
@@ -9,6 +10,7 @@ from quorum.trio import applier, replica, retry
 from tests.sabotage.rows import Named, broken
 
 TESTS = "tests/quorum/trio/test_releases.py"
+CORE = "tests/quorum/core/extensions/test_versions.py"
 
 
 @broken(Named(f"{TESTS}::test_nothing_new_is_written_before_the_upgrade"))
@@ -53,3 +55,15 @@ def migration_repeated(patch):
 def last_attempt_decides(patch):
     """Reports the outcome of the last attempt as that of the call."""
     patch.setattr(retry, "_in_doubt", lambda _what, last: last)
+
+
+@broken(Named(f"{TESTS}::test_a_failed_migration_changes_nothing_and_stops_no_server"))
+def migration_not_rehearsed(patch):
+    """Writes the version entry without trying the migration."""
+    patch.setattr(Replicated, "rehearsal", lambda _self, _version: None)
+
+
+@broken(Named(f"{CORE}::test_no_command_comes_between_a_rehearsal_and_its_version_entry"))
+def outdated_rehearsal_accepted(patch):
+    """Writes the version entry although commands have followed the rehearsal."""
+    patch.setattr(versions, "_is_paused_since", lambda _state, _index: True)

@@ -127,6 +127,10 @@ class MembersProposed:
     expected: Index | None = None
 
 
+NOT_REHEARSED = 0
+"""The value of `UpgradeProposed.rehearsed` that asks only for a pause of commands."""
+
+
 @frozen
 class UpgradeProposed:
     """A request to switch the cluster to this version of the state machine.
@@ -136,6 +140,8 @@ class UpgradeProposed:
 
     tag: Tag
     version: int
+    rehearsed: Index | None = None
+    """The index of the state on which the migrations have succeeded; None if there are none."""
 
 
 @frozen

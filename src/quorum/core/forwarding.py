@@ -66,6 +66,8 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
         refusal = Refusal.NOT_LEADER
     elif state.is_handing_over:
         refusal = Refusal.TRANSFERRING
+    elif state.is_paused:
+        refusal = Refusal.PAUSED
     elif state.overloaded:
         refusal = Refusal.OVERLOADED
     else:

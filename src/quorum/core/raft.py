@@ -336,7 +336,8 @@ class Raft:
             members = Members.from_bytes(payload)
             membership.on_members_proposed(state, MembersProposed(0, members, message.expected))
         else:
-            versions.on_upgrade_proposed(state, UpgradeProposed(0, read_version(payload)))
+            upgrade = UpgradeProposed(0, read_version(payload), message.expected)
+            versions.on_upgrade_proposed(state, upgrade)
         answer = state.out.pop()
         assert len(state.out) == answers, "there is one answer to a request"
         assert isinstance(answer, Admit | Refuse)

@@ -45,6 +45,8 @@ def on_proposed(state: State, event: Proposed) -> None:
             state.refuse(event.tag, Refusal.NOT_LEADER)
     elif state.is_handing_over:
         state.refuse(event.tag, Refusal.TRANSFERRING)
+    elif state.is_paused:
+        state.refuse(event.tag, Refusal.PAUSED)
     elif state.overloaded:
         state.refuse(event.tag, Refusal.OVERLOADED)
     else:

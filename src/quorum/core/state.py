@@ -84,6 +84,16 @@ class Transfer:
 
 
 @frozen
+class Pause:
+    """A leader refuses commands while a migration is rehearsed (see `extensions.versions`)."""
+
+    term: Term
+    first: Index
+    """No command follows this entry."""
+    deadline: float
+
+
+@frozen
 class Difference:
     """This server's state is not that of some others. `str` gives it as a sentence."""
 
@@ -212,6 +222,7 @@ class State:
     clock_base: int = 0
     clock_origin: float = 0.0
     transfer: Transfer | None = None
+    pause: Pause | None = None
 
     # Readiness (see `readiness`)
     answered: dict[NodeId, float] = field(factory=dict)
@@ -408,6 +419,12 @@ class State:
         """True if the committed entries that are not applied exceed `unapplied_bytes_max`."""
         size = self.backlog.size(self.log, self.applied, self.commit)
         return size >= self.config.unapplied_bytes_max
+
+    @property
+    def is_paused(self) -> bool:
+        """True while this leader refuses commands, because a migration is being rehearsed."""
+        pause = self.pause
+        return pause is not None and pause.term == self.term and self.now < pause.deadline
 
     @property
     def is_handing_over(self) -> bool:

@@ -207,6 +207,10 @@ class Sessions(StateMachine):
         """See `StateMachine.upgrade`."""
         self.machine.upgrade(version)
 
+    def rehearsal(self, version: int) -> Callable[[], None] | None:
+        """See `StateMachine.rehearsal`."""
+        return self.machine.rehearsal(version)
+
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
         self.machine.migrate(version)

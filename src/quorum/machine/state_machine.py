@@ -122,6 +122,15 @@ class StateMachine(ABC):
         version: in order if versions are skipped, and never for a snapshot that has the change.
         """
 
+    def rehearsal(self, version: int) -> Callable[[], None] | None:  # noqa: ARG002 - a default
+        """Return a function that tries the migrations up to this version, and changes nothing.
+
+        `Server.upgrade` calls that function where commands are applied, while they are paused. If
+        it raises, the cluster stays at its version. By default there is no rehearsal, and an error
+        in `migrate` stops all servers.
+        """
+        return None
+
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Prepare the state for a cluster that was recovered, or restored from a backup.
 

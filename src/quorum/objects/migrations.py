@@ -22,8 +22,8 @@ def migration(version: int) -> Callable[[F], F]:
     repeated or skips the version. It must be deterministic, like a command. Keep it in all later
     releases: servers replay their logs, and a new cluster begins at version 1.
 
-    If it raises, every server stops with `MachineFailed` until it gets a corrected release. So try
-    it first with `quorum.testing.check_upgrade`.
+    `Server.upgrade` first rehearses it on the real state, and discards the changes. If it raises
+    there, `upgrade` raises that error, and the cluster goes on at its old version.
 
     Raises:
         TypeError: the version is below 2, or the method is async or needs arguments.

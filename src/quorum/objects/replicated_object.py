@@ -29,6 +29,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
+from copy import deepcopy
 from functools import partial, singledispatch
 from math import inf
 from operator import attrgetter
@@ -190,9 +191,25 @@ class Replicated(StateMachine, Generic[S]):
 
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
+        self._migrate(self.state, version)
+
+    def rehearsal(self, version: int) -> Callable[[], None] | None:
+        """See `StateMachine.rehearsal`."""
+        if any(self.in_force < due <= version for due, _, _ in self.migrations):
+            return partial(self._rehearse, version)
+        return None
+
+    def _rehearse(self, version: int) -> None:
+        """Migrate a copy of the object, and verify that a snapshot can hold the result."""
+        state = deepcopy(self.state)
+        for each in range(self.in_force + 1, version + 1):
+            self._migrate(state, each)
+        self._snapshots.take(state, None)
+
+    def _migrate(self, state: S, version: int) -> None:
         for due, path, method in self.migrations:
             if due == version:
-                method(part_of(self.state, path))
+                Context().run(method, part_of(state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Call `_after_recovery(at)` of the object and of all objects in it.

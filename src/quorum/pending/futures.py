@@ -219,6 +219,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
                 "too many bytes wait for a majority or for the state machine; nothing was written: "
                 "back off, then retry"
             )
+        case Refusal.PAUSED:
+            return Overloaded(f"{refusal.reason.value}; nothing was written: back off, then retry")
         case Refusal.NO_TAKEOVER:
             return ChangeRefused(f"{refusal.reason.value}; check which server leads, then retry")
         case Refusal.UNKNOWN:
@@ -234,6 +236,7 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             | Refusal.TOO_LARGE
             | Refusal.TOO_OLD
             | Refusal.PASSED
+            | Refusal.REHEARSAL_OUTDATED
         ):
             detail = f" ({refusal.detail})" if refusal.detail else ""
             return ChangeRefused(f"{refusal.reason.value}{detail}; nothing was changed")

@@ -185,10 +185,10 @@ class Pending(Generic[F, S]):
         self.on_request()
         return waiter
 
-    def upgrade(self, version: int) -> F:
+    def upgrade(self, version: int, rehearsed: Index | None = None) -> F:
         """Request that the cluster uses a version of the machine from now on."""
         waiter = self._new_waiter()
-        self._events.append(UpgradeProposed(self._ask(Group([waiter])), version))
+        self._events.append(UpgradeProposed(self._ask(Group([waiter])), version, rehearsed))
         self.on_request()
         return waiter
 

@@ -92,6 +92,9 @@ class _Commands(Replicated[Any]):
         if version > self.in_force:  # a restart passes through the versions that the file has had
             super().upgrade(version)
 
+    def rehearsal(self, _version: int) -> None:
+        return None
+
     def look(self, question: Callable[[Any], R]) -> R:
         with self.files.reading() as reader:
             return question(bound(self.state, reader))

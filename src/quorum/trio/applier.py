@@ -89,7 +89,7 @@ class Applier:
         self._is_threaded = host.thread is not None
         self._gathering: trio.CancelScope | None = None
         self._durable_index = durable_index
-        self._version = 1
+        self.version = 1
         """The version at `index`."""
         self._storage = storage
         self._pending = pending
@@ -287,9 +287,9 @@ class Applier:
 
     def _switch_version(self, version: int, index: Index) -> None:
         try:
-            switch_version(self._machine, self._version, version, index)
+            switch_version(self._machine, self.version, version, index)
             self._host.sync(index)
-            self._version = version
+            self.version = version
         except MachineFailed:
             raise
         except Exception as error:
@@ -336,9 +336,9 @@ class Applier:
         return results
 
     async def _resume_version(self, mark: SnapshotMark) -> None:
-        if mark.version != self._version:
+        if mark.version != self.version:
             await self._host.call(partial(resume_version, self._machine, mark.version, mark.index))
-            self._version = mark.version
+            self.version = mark.version
 
     async def _restore(self, mark: SnapshotMark) -> None:
         is_on_disk = self._host.directory is not None

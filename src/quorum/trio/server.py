@@ -6,7 +6,7 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from logging import WARNING
 from math import inf
@@ -21,7 +21,7 @@ from quorum.config import Config
 from quorum.core.effects import Announce, Role
 from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
-from quorum.errors import ChangeRefused, ConfigError, DiskStalled, NotLeader, QuorumError
+from quorum.errors import ConfigError, DiskStalled, QuorumError
 from quorum.log import log_event
 from quorum.machine.state_machine import (
     StateMachine,
@@ -39,6 +39,7 @@ from quorum.trio.futures import Waiter
 from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.recovery import finish_recovery
+from quorum.trio.upgrade import upgrade
 from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
@@ -47,9 +48,6 @@ T = TypeVar("T")
 
 NO_LEADER_SECONDS_MIN = 5.0
 """Time without a leader after which the log has a warning; at least ten election timeouts."""
-
-UPGRADE_TIMEOUTS = 4
-"""Election timeouts for which `Server.upgrade` repeats a request that was refused."""
 
 
 class Server:
@@ -65,6 +63,8 @@ class Server:
         self._pending = loop.pending
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
         """Lets a layer that manages the members add what only it knows to `statistics`."""
+        self.before_upgrade: Callable[[], Awaitable[object]] | None = None
+        """Lets a layer above the state machine prepare for `upgrade`, or refuse it."""
 
     # Requests.
 
@@ -212,19 +212,16 @@ class Server:
         cannot be undone. Any server accepts the request, and repeating it is harmless.
 
         A server that has just restarted needs a moment to find the leader and to report its new
-        version. So a refusal is raised only after `UPGRADE_TIMEOUTS` election timeouts.
+        version. So a refusal is raised only after four election timeouts.
+
+        Migrations are first rehearsed here, on the real state, while writes are paused. If one
+        fails, nothing changes, and this raises its error, which is also a `CommandFailed`.
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
-        config = self._loop.config
-        await trio.sleep(2 * config.heartbeat)  # a server may just have gone back to an old release
-        deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
-        while trio.current_time() < deadline:
-            with suppress(ChangeRefused, NotLeader):
-                await self._pending.upgrade(version).wait()
-                return
-            await trio.sleep(config.heartbeat)
-        await self._pending.upgrade(version).wait()
+        if self.before_upgrade is not None:
+            await self.before_upgrade()
+        await upgrade(self._loop, version)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """Transfer leadership to a voter, once it has the whole log (thesis 3.10).

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import weakref
+from contextlib import suppress
 from enum import Enum
 from random import Random
 from typing import Any
@@ -266,6 +267,69 @@ async def test_each_migration_runs_once(cluster, autojump_clock):
     await cluster.start(New, "ann", "cem")
     for replica in cluster.replicas.values():
         assert [1, -1] == await replica.read(lambda it: it.migrated)
+
+
+@define
+class Strict(Old):
+    """Its migration changes the state, and then fails if two jobs have the same name."""
+
+    @command
+    def forget(self) -> None:
+        self.jobs.pop()
+
+    @migration(2)
+    def require_unique_names(self) -> None:
+        self.jobs.insert(0, Job("migrated"))
+        if len({job.name for job in self.jobs}) < len(self.jobs):
+            raise LookupError("a name occurs twice")
+
+
+@define
+class Corrected(Strict):
+    """Its migration accepts any state."""
+
+    @migration(2)
+    def require_unique_names(self) -> None:
+        self.jobs[:] = [Job("corrected")]
+
+
+@pytest.mark.parametrize("name", NAMES)
+async def test_a_failed_migration_changes_nothing_and_stops_no_server(
+    cluster, autojump_clock, name
+):
+    """Its caller gets the error. A replay agrees, with the old release and with a corrected one."""
+    await cluster.replicas["ann"].do(Old.add, Job("first"))
+    await cluster.start(Strict, *NAMES)
+    with pytest.raises(LookupError, match=r"occurs twice.*has changed nothing"):
+        await cluster.replicas[name].server.upgrade(2)
+    for release in (Old, Corrected):
+        await cluster.start(release, "bob")
+        assert ["first", "first"] == await cluster.names()
+    assert {1} == {each.server.statistics().version for each in cluster.replicas.values()}
+    await cluster.start(Corrected, *NAMES)
+    await cluster.replicas[name].server.upgrade(2)
+    assert ["corrected"] == await cluster.names()
+
+
+async def test_an_upgrade_succeeds_among_writes_that_could_make_it_fail(nursery, autojump_clock):
+    """The migration meets the state of its rehearsal, and the writers only wait."""
+    cluster = Cluster(nursery)
+    ann = await cluster.start(Strict, *NAMES)
+    await ann.do(Old.add, Job("first"))
+
+    async def write() -> None:
+        while True:
+            await ann.do(Old.add, Job("first"))
+            await ann.do(Strict.forget)
+
+    async with trio.open_nursery() as writers:
+        writers.start_soon(write)
+        while ann.server.statistics().version == 1:
+            with suppress(LookupError):
+                await cluster.replicas["bob"].server.upgrade(2)
+        writers.cancel_scope.cancel()
+    await trio.sleep(1)
+    assert ["migrated", "first"] == (await cluster.names())[:2]
 
 
 class Database(CommandMachine):

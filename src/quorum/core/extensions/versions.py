@@ -9,30 +9,65 @@ configuration, it takes effect only when it is applied.
 A leader appends the entry only when every voter and learner has reported that it supports the
 version. A server with an older release may still be added later, or be downgraded. Its driver stops
 it at that entry or at a later snapshot, so it never applies a command with the wrong version.
+
+A migration may fail on the real data, and an entry cannot be taken back. So it is *rehearsed*
+first, on the very state that it will meet:
+
+1. The proposer asks for a pause. The leader appends a no-op entry, and refuses commands.
+2. The proposer applies that entry, and tries the migration without keeping its changes. Meanwhile
+   it renews the pause, which otherwise ends by itself.
+3. The proposer asks for the version entry. The leader appends it only if the pause was unbroken.
+
+So a failed migration leaves nothing in the log, and the next release may correct it.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorum.core import forwarding
 from quorum.core.effects import Admit, Refusal
-from quorum.core.events import UpgradeProposed
-from quorum.core.messages import Kind
-from quorum.core.state import State
+from quorum.core.events import NOT_REHEARSED, UpgradeProposed
+from quorum.core.messages import Index, Kind
+from quorum.core.state import Pause, State
+
+PAUSE_TIMEOUTS: Final = 4
+"""Election timeouts after which a pause ends, unless it is renewed."""
 
 
 def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
     """Append a version entry, or refuse the request. The request is idempotent."""
+    rehearsed = event.rehearsed if event.version > state.log.version else None  # else a repetition
     if state.leader != state.id:
-        forwarding.forward_change(state, event.tag, Kind.VERSION, b"%d" % event.version)
+        payload = b"%d" % event.version
+        forwarding.forward_change(state, event.tag, Kind.VERSION, payload, event.rehearsed)
     elif state.transfer is not None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.version < state.log.version:
         state.refuse(event.tag, Refusal.PASSED)
     elif too_old := _too_old(state, event.version):
         state.refuse(event.tag, Refusal.TOO_OLD, too_old)
+    elif rehearsed == NOT_REHEARSED:
+        _pause(state, event)
+    elif rehearsed is not None and not _is_paused_since(state, rehearsed):
+        state.refuse(event.tag, Refusal.REHEARSAL_OUTDATED)
     else:
+        state.pause = None
         first = state.append(Kind.VERSION, (b"%d" % event.version,))
         state.out.append(Admit(event.tag, first, state.term))
+
+
+def _pause(state: State, event: UpgradeProposed) -> None:
+    """Begin or renew a pause, and admit the request at an entry that follows all commands."""
+    index = state.append(Kind.NOOP, (b"",))
+    first = state.pause.first if state.pause and state.is_paused else index
+    deadline = state.now + PAUSE_TIMEOUTS * state.config.election_timeout
+    state.pause = Pause(state.term, first, deadline)
+    state.out.append(Admit(event.tag, index, state.term))
+
+
+def _is_paused_since(state: State, index: Index) -> bool:
+    return state.pause is not None and state.is_paused and state.pause.first <= index
 
 
 def _too_old(state: State, wanted: int) -> str:

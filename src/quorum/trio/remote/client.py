@@ -173,7 +173,10 @@ class Client:
 
     async def upgrade(self, version: int) -> None:
         """See `Server.upgrade`."""
-        await self._calls.retry(partial(self._calls.attempt, "upgrade", version))
+        try:
+            await self._calls.retry(partial(self._calls.attempt, "upgrade", version))
+        except CommandFailed as failed:
+            raise as_own_type(failed) from None
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.

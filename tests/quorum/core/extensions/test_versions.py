@@ -9,7 +9,8 @@ from attrs import evolve
 
 from quorum.config import Config
 from quorum.core.effects import Admit, Apply, Refusal, Refuse, SendSnapshot
-from quorum.core.events import MembersProposed, Proposed, Recovered, UpgradeProposed
+from quorum.core.events import NOT_REHEARSED, MembersProposed, Proposed, Recovered, UpgradeProposed
+from quorum.core.extensions.versions import PAUSE_TIMEOUTS
 from quorum.core.messages import (
     VERSION_MAX,
     AppendEntries,
@@ -49,10 +50,10 @@ def restart(group, name, version, recovered):
     )
 
 
-def upgrade(group, name, version):
+def upgrade(group, name, version, rehearsed=None):
     """Return the server's answer to the proposal."""
     group.tag += 1
-    effects = group.step(name, UpgradeProposed(group.tag, version))
+    effects = group.step(name, UpgradeProposed(group.tag, version, rehearsed))
     return [effect for effect in effects if isinstance(effect, Admit | Refuse)]
 
 
@@ -178,3 +179,22 @@ def test_replies_carry_the_supported_version(version):
     reply = AppendReply(3, 4, None, 5, 2, version)
     assert reply == decode(encode(reply))
     assert version == read_version(b"%d" % version)
+
+
+def refusals(effects):
+    """Return the reasons of the refusals among these effects."""
+    return [effect.reason for effect in effects if isinstance(effect, Refuse)]
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_no_command_comes_between_a_rehearsal_and_its_version_entry(make_versioned, is_broken):
+    """The leader refuses commands during the pause. After its end, it refuses the entry."""
+    group = make_versioned(a=2, b=2, c=2)
+    (paused,) = upgrade(group, "a", 2, NOT_REHEARSED)
+    assert [Refusal.PAUSED] == refusals(group.step("a", Proposed(100, (b"early",))))
+    if is_broken:
+        group.pass_time((PAUSE_TIMEOUTS + 1) * group.config.election_timeout)
+        assert not refusals(group.step("a", Proposed(101, (b"between",))))
+    upgrade(group, "a", 2, NOT_REHEARSED)
+    expected = [Refusal.REHEARSAL_OUTDATED] * is_broken
+    assert expected == refusals(upgrade(group, "a", 2, paused.first))

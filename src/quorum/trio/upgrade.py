@@ -1,0 +1,69 @@
+"""Switches the cluster to a new version, after a rehearsal (see `core.extensions.versions`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from quorum.core.events import NOT_REHEARSED
+from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
+from quorum.objects.failures import as_own_type, details_of
+from quorum.trio.loop import Loop
+from quorumkit.nursery import background_tasks
+
+UPGRADE_TIMEOUTS: Final = 4
+"""Election timeouts for which a request that was refused is repeated."""
+
+
+async def upgrade(loop: Loop, version: int) -> None:
+    """See `Server.upgrade`."""
+    config = loop.config
+    await trio.sleep(2 * config.heartbeat)  # a server may just have gone back to an old release
+    deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
+    while trio.current_time() < deadline:
+        with suppress(ChangeRefused, NotLeader):
+            return await _attempt(loop, version)
+        await trio.sleep(config.heartbeat)
+    return await _attempt(loop, version)
+
+
+async def _attempt(loop: Loop, version: int) -> None:
+    pending, machine, rehearsed = loop.pending, loop.host.machine, None
+    if rehearsal := machine.rehearsal(version):
+        await pending.upgrade(version, NOT_REHEARSED).wait()
+        rehearsed = loop.applier.index
+        async with background_tasks() as nursery:
+            nursery.start_soon(_renew_pause, loop, version)
+            error = await _error_of(loop, rehearsal)
+        if error is not None:
+            with suppress(QuorumError):  # the pause also ends by itself
+                await pending.upgrade(loop.applier.version).wait()
+            text = (
+                f"{type(error).__name__}: {error}; the migration to version {version} has changed "
+                f"nothing: correct the data or the migration, then upgrade again"
+            )
+            raise as_own_type(CommandFailed(text, details=details_of(error))) from error
+    await pending.upgrade(version, rehearsed).wait()
+
+
+async def _renew_pause(loop: Loop, version: int) -> None:
+    while True:
+        await trio.sleep(loop.config.election_timeout)
+        with suppress(QuorumError):  # the leader then refuses the version entry
+            loop.pending.upgrade(version, NOT_REHEARSED)
+
+
+async def _error_of(loop: Loop, rehearsal: Callable[[], None]) -> Exception | None:
+    """Run a rehearsal, and return its error. A large state must not block the event loop."""
+    try:
+        if loop.host.thread is None and loop.host.machine.is_large():
+            await trio.to_thread.run_sync(rehearsal)
+        else:
+            await loop.host.call(rehearsal)
+    except Exception as error:  # noqa: BLE001 - the application's code may raise anything
+        loop.pending.raise_if_closed()
+        return error
+    return None
