@@ -10,11 +10,24 @@ import pytest
 
 from tests.compatibility.write_samples import SAMPLES
 
+REFUSED = "0.2"
+"""The last release before the promise of compatibility began."""
 
-@pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
+
+@pytest.fixture(params=sorted({path.name for path in SAMPLES.iterdir()} - {REFUSED}))
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A copy of the samples of one release."""
-    copy = Path(shutil.copytree(SAMPLES / request.param, tmp_path / "samples"))
+    """A copy of the samples of one release that is read."""
+    return unpacked(request.param, tmp_path)
+
+
+@pytest.fixture
+def refused_release(tmp_path: Path) -> Path:
+    """A copy of the samples of the release that is refused."""
+    return unpacked(REFUSED, tmp_path)
+
+
+def unpacked(release: str, folder: Path) -> Path:
+    copy = Path(shutil.copytree(SAMPLES / release, folder / "samples"))
     for path in [*copy.rglob("*.gz")]:
         path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
         path.unlink()

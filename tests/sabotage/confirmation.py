@@ -112,4 +112,4 @@ def short_step_skips_timers(patch):
 )
 def reads_postpone_every_batch(patch):
     """Reads postpone the batch for deferred followers although it is needed."""
-    patch.setattr(thrift, "_batch_is_useless", lambda state: bool(state.reads))
+    patch.setattr(thrift.Thrift, "_batch_is_useless", lambda _, state: bool(state.reads))

@@ -241,14 +241,14 @@ def lease_read_ignores_the_clock(patch):
 )
 def deferred_follower_forgotten(patch):
     """Sets no deadline for the followers that a thrifty round leaves out."""
-    begin = thrift.begin_round
+    begin = thrift.Thrift.begin_round
 
-    def sabotaged(state, *, to_all):
+    def sabotaged(self, state, *, to_all):
         notice = state.commit_notice
-        begin(state, to_all=to_all)
+        begin(self, state, to_all=to_all)
         state.commit_notice = notice
 
-    patch.setattr(thrift, "begin_round", sabotaged)
+    patch.setattr(thrift.Thrift, "begin_round", sabotaged)
 
 
 @broken(
@@ -258,7 +258,9 @@ def deferred_follower_forgotten(patch):
 )
 def deferred_for_ever(patch):
     """Each new round postpones the batch for the deferred followers, without a limit."""
-    patch.setattr(State, "deferred_until", property(lambda _: float("inf"), lambda *_: None))
+    patch.setattr(
+        thrift.Thrift, "deferred_until", property(lambda _: float("inf"), lambda *_: None)
+    )
 
 
 @broken(

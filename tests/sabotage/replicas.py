@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 from attrs import evolve
 
-from quorum.core import reads, replication
-from quorum.core.extensions import comparison
+from quorum.core import reads
+from quorum.core.extensions import comparison, outvoted
+from quorum.core.raft import Raft
 from quorum.machine import local_errors
 from quorum.objects import object_graph
 from quorum.trio.offloader import Offloader
@@ -16,19 +15,7 @@ from tests.sabotage.rows import Named, broken
 ERRORS = "tests/quorum/machine/test_local_errors.py::"
 SHARED = "tests/quorum/objects/test_shared_objects.py::"
 COMPARISON = "tests/quorum/trio/test_comparison.py::"
-
-
-def blind(function):
-    """Return a rule of the core that does not see that its server is outvoted."""
-
-    def sabotaged(state, *arguments):
-        outvoted, state.outvoted = state.outvoted, False
-        try:
-            return function(state, *arguments)
-        finally:
-            state.outvoted = outvoted
-
-    return sabotaged
+OUTVOTED = "tests/quorum/core/extensions/test_outvoted.py::"
 
 
 @broken(Named(ERRORS + "test_the_server_stops_and_applies_the_entry_after_its_restart"))
@@ -60,28 +47,40 @@ def equal_argument_accepted(patch):
 @broken(Named(COMPARISON + "test_an_outvoted_server_says_so_and_answers_nothing"))
 def outvoted_server_reads(patch):
     """A server answers linearizable reads from a state that the majority does not have."""
-    patch.setattr(reads, "on_read_requested", blind(reads.on_read_requested))
-    patch.setattr(reads, "answer", blind(reads.answer))
-    patch.setattr(reads, "comparison", SimpleNamespace(is_outvoted=lambda *_: False))
+    patch.setattr(outvoted, "refuses_caller", lambda *_: False)
+    patch.setattr(outvoted, "refuses_peer", lambda *_: False)
+    patch.setattr(outvoted, "withhold", lambda _: None)
+
+
+@broken(Named(OUTVOTED + "test_a_read_that_began_before_the_finding_is_refused"))
+def outvoted_server_finishes_its_reads(patch):
+    """A server refuses only the reads that begin after it is outvoted."""
+    patch.setattr(outvoted, "withhold", lambda _: None)
+
+
+@broken(Named(COMPARISON + "test_a_restart_does_not_let_an_outvoted_server_answer"))
+def leader_serves_an_outvoted_follower(patch):
+    """The leader relies on a follower to remember that it is outvoted."""
+    patch.setattr(outvoted, "refuses_peer", lambda *_: False)
 
 
 @broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))
 def outvoted_leader_reads_under_its_lease(patch):
     """A leader answers lease reads from a state that the majority does not have."""
-    patch.setattr(reads, "leased_index", blind(reads.leased_index))
+    patch.setattr(Raft, "leased_index", lambda core: reads.leased_index(core._state))
 
 
 @broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))
 def outvoted_leader_sends_its_state(patch):
     """A leader sends a snapshot of a state that the majority does not have."""
-    patch.setattr(replication, "_send_snapshot", blind(replication._send_snapshot))
+    patch.setattr(outvoted, "withhold", lambda _: None)
 
 
 @broken(Named(COMPARISON + "test_without_a_majority_all_report_and_go_on"))
 def difference_stops_a_majority(patch):
     """A server counts itself as outvoted by any other state."""
     differ = comparison._differ
-    patch.setattr(comparison, "_differ", lambda *given, outvoted: differ(*given, outvoted=True))
+    patch.setattr(comparison, "_differ", lambda *given, **_: differ(*given, outvoted=True))
 
 
 @broken(Named(COMPARISON + "test_restarts_and_snapshots_raise_no_alarm"))

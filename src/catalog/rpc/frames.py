@@ -27,7 +27,7 @@ from quorumkit.versions import Versions, negotiate
 
 MAGIC: Final = b"CAT1"
 """The first bytes of every connection, so that one port can serve several protocols."""
-VERSIONS: Final = Versions(2, 2)
+VERSIONS: Final = Versions(3, 3)
 CALL_BYTES_MAX: Final = COMMAND_BYTES_MAX + 4096
 """Size of a frame from a caller: a command and the fields around it."""
 ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX + 4096

@@ -18,12 +18,12 @@ from catalog.errors import ProtocolError
 from catalog.rpc.codec import dumps, loads
 from catalog.store.content import Content, Contents, Store
 from catalog.store.versions import describe, higher
+from quorumkit.versions import check_header
 
 T = TypeVar("T")
 
-HEADER: Final = b"catalog/3\n"
+HEADER: Final = b"catalog/4\n"
 """The beginning of a snapshot, with the version of its format."""
-HEADERS_OF_0_1: Final = (b"catalog/2\n", b"\xffgathering")
 LENGTH_BYTES: Final = 4
 ITEM_BYTES_MAX: Final = 512 * 1024 * 1024
 """Size of one item: a node with half a million instances."""
@@ -193,14 +193,9 @@ def _value(item: bytes, kind: Any) -> Any:
 
 
 def _check_header(header: bytes) -> None:
-    if header in HEADERS_OF_0_1:
-        raise UnsupportedSnapshot(
-            "this snapshot is from quorumkit 0.1, whose format is not read any more; nothing was "
-            "restored, and the data is unchanged: read it with that release, and write it to a "
-            "new cluster"
-        )
+    check_header(header, HEADER, file="the snapshot", error=UnsupportedSnapshot)
     if header != HEADER:
         raise UnsupportedSnapshot(
             f"a snapshot of the catalog starts with {HEADER!r}, this one with {header!r}; "
-            f"nothing was restored: another version or another program wrote it"
+            f"nothing was restored: another program wrote it"
         )

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from quorum.core.effects import Admit, Refusal, Refuse
 from quorum.core.events import Proposed, Tag
-from quorum.core.extensions import comparison, thrift
 from quorum.core.messages import Forward, ForwardReply, Index, Kind, NodeId
 from quorum.core.state import Asked, State
 
@@ -62,7 +61,7 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
     """Append a follower's commands, or refuse them."""
     if note_received(state, sender, message):
         return
-    if state.leader != state.id or comparison.is_outvoted(state, sender):
+    if state.leader != state.id:
         refusal = Refusal.NOT_LEADER
     elif state.is_handing_over:
         refusal = Refusal.TRANSFERRING
@@ -71,7 +70,6 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
     elif state.overloaded:
         refusal = Refusal.OVERLOADED
     else:
-        thrift.serve_all(state)
         first = state.append(Kind.COMMAND, message.commands)
         reply(state, sender, message, Admit(0, first, state.term))
         return

@@ -248,23 +248,21 @@ class Members:
             "joining": self.joining,
             "learners": self.learners,
             "outgoing": self.outgoing,
+            "replacing": self.replacing,
             "server_ids": self.server_ids,
             "voters": self.voters,
         }
-        if self.replacing:  # else earlier releases can read it
-            fields["replacing"] = self.replacing
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def from_bytes(cls, payload: bytes) -> Members:
         """Read what `to_bytes` wrote; raise ValueError on anything else."""
         fields = json.loads(payload)
-        if not isinstance(fields, dict) or {*fields, "replacing"} != _MEMBERS_FIELDS:
+        if not isinstance(fields, dict) or fields.keys() != _MEMBERS_FIELDS:
             raise ValueError(f"a configuration has the fields {sorted(_MEMBERS_FIELDS)}")
         for name in ("voters", "outgoing", "learners", "joining"):
             if not _are_strings(fields[name]):
                 raise ValueError(f"{name} is a list of server names")
-        fields.setdefault("replacing", [])
         for name in ("addresses", "server_ids", "replacing"):
             if not isinstance(fields[name], list) or not all(
                 _are_strings(pair) and len(pair) == 2 for pair in fields[name]

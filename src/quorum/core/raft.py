@@ -6,11 +6,17 @@
 A step first handles all events, then checks the timers, and then emits one round of messages and
 one disk write for the whole batch. So a server that was paused processes the messages that it
 missed before it acts on a timeout. A step that only confirms leadership for a read has no timers,
-entries or writes to handle; see `confirmation`.
+entries or writes to handle; see `extensions.confirmation`.
 
-Reading order, with the paper: `state` (Figure 2's box), `roles`, `election` (§5.2, §5.4.1),
-`replication` (§5.3, §5.4.2), `log`, `membership` (§6), `snapshots` (§7), `reads` (thesis 6.4);
-`versions` (of the machine); and `durability`, which holds messages until the disk has synced.
+Reading order:
+
+1. The paper: `state` (Figure 2's box), `messages` (its RPCs), `roles` (Figure 4), `election` (§5.2,
+   §5.4.1), `replication` (§5.3, §5.4.2), `membership` (§6) and `snapshots` (§7). They use `log`,
+   `progress` and `majority`.
+2. The thesis: `transfer` (3.10), `forwarding` (6.2), `reads` (6.4) and `lease` (6.4.1).
+3. The contract with a driver: `events`, `effects`, and `durability`, which holds messages until the
+   disk has synced.
+4. Our own additions, in `extensions`. The rules above can be read without them.
 """
 
 from __future__ import annotations
@@ -49,6 +55,7 @@ from quorum.core.extensions import (
     comparison,
     confirmation,
     identity,
+    outvoted,
     readiness,
     screening,
     versions,
@@ -167,9 +174,12 @@ class Raft:
                     self._post()
             case _:
                 for event in events:
-                    self._handle(event)
+                    if not (state.outvoted and outvoted.refuses_caller(state, event)):
+                        self._handle(event)
                 self._check_timers()
                 self._act()
+        if state.outvoted:
+            outvoted.withhold(state)
         effects, state.out = state.out, []
         return effects
 
@@ -202,8 +212,9 @@ class Raft:
         return self._state.log.mark_at(index)
 
     def leased_index(self) -> tuple[Index, float]:
-        """See `quorum.core.reads.leased_index`."""
-        return reads.leased_index(self._state)
+        """See `quorum.core.reads.leased_index`. An outvoted server has no lease."""
+        index, until = reads.leased_index(self._state)
+        return index, -inf if self._state.outvoted else until
 
     def _handle(self, event: Event) -> None:
         """Dispatch the events of every round. Comparing types is much faster than `match`."""
@@ -294,6 +305,10 @@ class Raft:
     def _receive_rare(self, sender: NodeId, message: Message, server_id: ServerId) -> None:
         state = self._state
         assert not isinstance(message, (RequestVote, VoteReply, AppendEntries, AppendReply))
+        if state.comparison.outvoted_peers and outvoted.refuses_peer(state, sender, message):
+            return
+        if isinstance(message, (ReadIndex, Forward)):
+            state.thrift.serve_all(state)
         match message:
             case ConfirmLeader():
                 confirmation.on_confirm_leader(state, sender, message)

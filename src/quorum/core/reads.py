@@ -17,7 +17,6 @@ from collections import deque
 
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import ReadRequested, Tag
-from quorum.core.extensions import comparison, thrift
 from quorum.core.lease import confirmed_round, holds_lease, lease_end
 from quorum.core.messages import Index, NodeId, ReadIndex, ReadIndexReply
 from quorum.core.state import Asked, Read, State
@@ -27,9 +26,7 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
     """Start a read for a local caller."""
     confirmed_at, index = state.fresh
     within_reach = index <= state.commit or state.leader is not None
-    if state.outvoted:
-        state.refuse(event.tag, Refusal.DIFFERS)
-    elif within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
+    if within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
         # Confirmed a moment ago, for another reader: fresh enough for this one.
         state.waiting_reads.append((index, (event.tag,)))
         answer(state)
@@ -50,7 +47,7 @@ def leased_index(state: State) -> tuple[Index, float]:
 
     The lease stands for steps 1 and 3. The answer is valid until the next step.
     """
-    is_ready = state.leader == state.id and state.applied >= state.commit and not state.outvoted
+    is_ready = state.leader == state.id and state.applied >= state.commit
     return state.commit, lease_end(state) if is_ready else float("-inf")
 
 
@@ -88,8 +85,7 @@ def _ask(state: State, leader: NodeId, tag: Tag) -> None:
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
     """Handle a follower's request for a read index."""
-    if state.is_leader and not comparison.is_outvoted(state, sender):
-        thrift.serve_all(state)
+    if state.is_leader:
         begin(state, (sender, message.context))
     else:
         state.send(sender, ReadIndexReply(state.term, message.context, None))
@@ -138,10 +134,7 @@ def answer(state: State) -> None:
         return
     for _ in range(len(waiting)):
         index, tags = waiting.popleft()
-        if state.outvoted:
-            for tag in tags:
-                state.refuse(tag, Refusal.DIFFERS)
-        elif index <= state.applied:
+        if index <= state.applied:
             for tag in tags:
                 state.out.append(Answer(tag, index))
         else:

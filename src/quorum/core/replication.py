@@ -15,7 +15,7 @@ from math import inf
 from quorum.core import forwarding, lease, membership
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
-from quorum.core.extensions import clock, identity, thrift
+from quorum.core.extensions import clock, identity
 from quorum.core.majority import reached
 from quorum.core.messages import (
     AppendEntries,
@@ -34,9 +34,7 @@ from quorum.core.state import State
 
 def on_proposed(state: State, event: Proposed) -> None:
     """Append a client's commands to our log, if we lead (Figure 2, Leaders)."""
-    if state.outvoted:
-        state.refuse(event.tag, Refusal.DIFFERS)
-    elif state.leader is None:
+    if state.leader is None:
         state.refuse(event.tag, Refusal.NOT_LEADER)
     elif not state.is_leader:
         if state.config.forward:
@@ -195,18 +193,15 @@ def replicate(state: State) -> None:
         awaited = state.round + 1
     if awaited <= state.round and not notice and not _any_peer_lags(state):
         return
-    state.round += 1
-    thrift.begin_round(state, to_all=state.beat or notice)
+    recipients = state.begin_round(to_all=state.beat or notice)
     runs: dict[Index, AppendEntries] = {}  # followers in step with each other share a message
-    for name, peer in state.peers.items():
-        if name in state.deferred:
-            continue
+    for name, peer in recipients.items():
         if peer.next <= state.log.last_index:
             _send_entries(state, name, peer, runs)
         if peer.told < awaited or (notice and peer.commit < state.commit):
             _send_heartbeat(state, name, peer)
     state.beat = False
-    if not state.deferred and _all_know_commit(state):
+    if len(recipients) == len(state.peers) and _all_know_commit(state):
         state.commit_notice = inf
 
 
@@ -215,10 +210,9 @@ def _all_know_commit(state: State) -> bool:
 
 
 def _any_peer_lags(state: State) -> bool:
-    last, config = state.log.last_index, state.config
-    for name, peer in state.peers.items():
-        lacks = peer.next <= last and name not in state.deferred
-        if lacks and peer.ready(config.tuning.inflight_max, config.tuning.inflight_bytes_max):
+    last, tuning = state.log.last_index, state.config.tuning
+    for peer in state.recipients.values():
+        if peer.next <= last and peer.ready(tuning.inflight_max, tuning.inflight_bytes_max):
             return True
     return False
 
@@ -226,8 +220,8 @@ def _any_peer_lags(state: State) -> bool:
 def _send_entries(
     state: State, name: NodeId, peer: Progress, runs: dict[Index, AppendEntries]
 ) -> None:
-    log, config = state.log, state.config
-    messages_max, bytes_max = config.tuning.inflight_max, config.tuning.inflight_bytes_max
+    log, tuning = state.log, state.config.tuning
+    messages_max, bytes_max = tuning.inflight_max, tuning.inflight_bytes_max
     while peer.next <= log.last_index and peer.ready(messages_max, bytes_max):
         message = runs.get(peer.next)
         if message is None:
@@ -235,7 +229,7 @@ def _send_entries(
             if previous_term is None:
                 _send_snapshot(state, name, peer)
                 return
-            stop = log.fit(peer.next, config.tuning.entries_max, config.tuning.message_bytes_max)
+            stop = log.fit(peer.next, tuning.entries_max, tuning.message_bytes_max)
             run = state.cut(peer.next, stop)
             message = runs[peer.next] = _append_entries(state, previous_term, run)
         state.send(name, message)
@@ -269,10 +263,9 @@ def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
     """Send the snapshot that has replaced the entries that the peer needs (§7).
 
     If the peer is silent, or still receives an earlier snapshot, try again at the next heartbeat.
-    A leader that is outvoted does not spread its state; the next leader sends the snapshot.
     """
     is_silent = state.now - peer.contact >= state.config.election_timeout
-    if name in state.sending or is_silent or state.outvoted:
+    if name in state.sending or is_silent:
         peer.paused = True
         return
     mark = state.log.mark

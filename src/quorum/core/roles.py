@@ -11,6 +11,7 @@ from __future__ import annotations
 from quorum.core import forwarding, membership, reads
 from quorum.core.effects import Refusal, Role
 from quorum.core.extensions import clock
+from quorum.core.extensions.thrift import Thrift
 from quorum.core.majority import reached
 from quorum.core.messages import Kind, NodeId, Term
 from quorum.core.state import State
@@ -46,7 +47,7 @@ def _step_down(state: State) -> None:
     reads.refuse_all(state)
     state.founding = False
     state.peers = {}
-    state.deferred = ()
+    state.thrift = Thrift()
     state.seen_forwards.clear()
     state.beat = False
     state.heartbeat_deadline = state.commit_notice = float("inf")

@@ -66,7 +66,7 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
 
     A follower that receives a snapshot needs all entries after it. If they were dropped meanwhile,
     it would need the next snapshot, and under load it would never catch up. A follower that
-    thrifty rounds have deferred needs the entries that were held back.
+    the current rounds leave out needs the entries that were held back.
     """
     log, config, keep = state.log, state.config, tail
     since = state.now - CATCH_UP_TIMEOUTS * config.election_timeout
@@ -74,7 +74,7 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
         if peer.mode is Mode.REPLICATE and peer.match + 1 >= stop - tail:
             peer.snapshot = 0
         start = max(peer.snapshot, peer.match) + 1
-        will_need = peer.snapshot or name in state.deferred
+        will_need = peer.snapshot or name not in state.recipients
         if will_need and peer.contact > since and log.first <= start < stop:
             size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
             if size <= config.catch_up_bytes_max:

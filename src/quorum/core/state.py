@@ -2,7 +2,7 @@
 
 The rules are functions over a `State` in the other files of this package; `raft.py` dispatches
 events to them. This module has their shared helpers: sending, deferring work to the end of the
-step, and cluster time (see `clock`).
+step, and cluster time (see `extensions.clock`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-import attrs
 from attrs import define, field, frozen
 
 from quorum.config import Config
@@ -18,6 +17,7 @@ from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Announce, Effect, Refusal, Refuse, Report, Role, Send
 from quorum.core.events import Tag
 from quorum.core.extensions.backlog import Backlog
+from quorum.core.extensions.thrift import Thrift
 from quorum.core.log import Log
 from quorum.core.messages import (
     ANONYMOUS,
@@ -139,7 +139,7 @@ class Comparison:
     next_hand_over: float = float("-inf")
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
+@define(kw_only=True, eq=False, repr=False)
 class State:
     """The complete state of one server."""
 
@@ -210,13 +210,7 @@ class State:
     heartbeat_deadline: float = float("inf")
     commit_notice: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
-    deferred: tuple[NodeId, ...] = ()
-    """Followers that receive nothing before `commit_notice` (see `thrift`)."""
-    deferred_until: float = 0.0
-    """Further rounds do not postpone `commit_notice` beyond this time."""
-    round_began: float = 0.0
-    quick_rounds: int = 0
-    """Rounds that began within `Config.commit_delay` of the one before; a slow one halves it."""
+    thrift: Thrift = field(factory=Thrift)
     uncommitted_bytes: int = 0
     backlog: Backlog = field(factory=Backlog)
     clock_base: int = 0
@@ -241,7 +235,7 @@ class State:
     # The comparison of replicas (see `comparison`)
     comparison: Comparison = field(factory=Comparison)
     outvoted: bool = False
-    """True if a majority has another state. Each read and each command asks."""
+    """True if a majority has another state (see `outvoted`)."""
 
     # Reads
     reads: deque[Read] = field(factory=deque)
@@ -338,6 +332,12 @@ class State:
         self.uncommitted_bytes += sum(map(len, payloads))
         return first
 
+    def begin_round(self, *, to_all: bool) -> dict[NodeId, Progress]:
+        """Begin the next round of messages, and return its recipients. Leaders only."""
+        self.round += 1
+        self.thrift.begin_round(self, to_all=to_all)
+        return self.recipients
+
     def note_unsaved(self, run: Entries) -> None:
         """Record that a run was appended in this step."""
         if self.unsaved is None:
@@ -394,6 +394,13 @@ class State:
         """Return the cluster time in milliseconds. Only leaders may call this."""
         elapsed = int((self.now - self.clock_origin) * 1000)
         return max(self.log.last_stamp, min(self.clock_base + elapsed, STAMP_MAX))
+
+    @property
+    def recipients(self) -> dict[NodeId, Progress]:
+        """The peers that receive the current round: all, unless `thrift` has deferred some."""
+        if not (deferred := self.thrift.deferred):
+            return self.peers
+        return {name: peer for name, peer in self.peers.items() if name not in deferred}
 
     @property
     def is_founded(self) -> bool:

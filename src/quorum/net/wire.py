@@ -77,7 +77,7 @@ __all__ = [
     "is_hello",
 ]
 
-VERSION = 6
+VERSION = 7
 """The only version of the protocol that this release speaks."""
 
 CHUNK_BYTES_MAX = 1 << 20

@@ -29,7 +29,7 @@ from quorum.core.effects import Persist, Trim
 from quorum.core.messages import Members, NodeId, Term
 from quorum.storage.replay import Outline
 
-VERSION = 3
+VERSION = 4
 """The version of the journal's format. In all versions a segment begins with an opening, which has
 the same header and trailer, and the same first two bytes."""
 

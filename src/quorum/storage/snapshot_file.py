@@ -35,7 +35,7 @@ SNAPSHOT_SYNC_BYTES = 16 << 20
 """A snapshot is synced after this many bytes, so that the log's syncs never wait for more."""
 
 _MAGIC = b"QSNP"
-_VERSION = 2
+_VERSION = 3
 _HEADER = struct.Struct("<4sIIQI")
 _CHECK = struct.Struct("<I")
 _NAME = re.compile(r"snapshot-(\d{20})-(\d{20})")

@@ -64,10 +64,11 @@ def test_a_snapshot_does_not_see_later_entries(full: Registry) -> None:
         (lambda _: b"", "ends too early"),
         (lambda data: data[:-1], "ends too early"),
         (lambda data: data + b"\0", "bytes after the end"),
-        (lambda data: b"catalog/2\n" + data[10:], "from quorumkit 0.1"),
-        (lambda data: b"catalog/9\n" + data[10:], "another version"),
+        (lambda data: b"catalog/3\n" + data[10:], "use the earlier release"),
+        (lambda data: b"catalog/9\n" + data[10:], "use the later release"),
+        (lambda data: b"something\n" + data[10:], "another program"),
     ],
-    ids=["empty", "torn", "too long", "release 0.1", "later release"],
+    ids=["empty", "torn", "too long", "release 0.2", "later release", "foreign"],
 )
 def test_an_invalid_snapshot_is_refused(full: Registry, damage, text: str) -> None:
     """A snapshot of another format, or a damaged one, is not half read."""

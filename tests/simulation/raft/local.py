@@ -185,7 +185,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
     if not state.config.tuning.check_quorum:
         state.heard = float("-inf")
     state.run = None
-    state.quick_rounds, state.deferred_until = 0, 0.0
+    state.thrift.quick_rounds, state.thrift.deferred_until = 0, 0.0
 
 
 def _calm(message: Message) -> Message:

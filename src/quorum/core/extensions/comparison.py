@@ -8,9 +8,9 @@ and once in each election timeout. Each follower answers with its own. The log i
 Each server judges itself, at each index for which others have a digest too:
 
 - A majority of the voters has its state: it is right, whatever it was before.
-- A majority has one other state: it is *outvoted*. It refuses commands and linearizable reads, and
-  hands over its leadership. It still votes and stores entries, so the cluster tolerates as many
-  failures as before.
+- A majority has one other state: it is *outvoted*. It refuses commands and linearizable reads (see
+  `outvoted`), and hands over its leadership. It still votes and stores entries, so the cluster
+  tolerates as many failures as before.
 - The states differ, and none has a majority: it says so and goes on, because nothing shows which
   one is right. So a difference never stops a majority.
 

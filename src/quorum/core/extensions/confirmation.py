@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from quorum.core import reads, transfer
 from quorum.core.events import Event, ReadRequested, Received
-from quorum.core.extensions import identity, thrift
+from quorum.core.extensions import identity
 from quorum.core.messages import ConfirmLeader, ConfirmReply, NodeId, ServerId
 from quorum.core.state import State
 
@@ -61,13 +61,11 @@ def needs_only_a_round(state: State, read: ReadRequested) -> bool:
 
 def send_round(state: State) -> None:
     """Ask the followers whether they are still in our term."""
-    state.round += 1
-    thrift.begin_round(state, to_all=False)
+    recipients = state.begin_round(to_all=False)
     message = ConfirmLeader(state.term, state.round)
-    for name, peer in state.peers.items():
-        if name not in state.deferred:
-            peer.told = state.round
-            state.send(name, message)
+    for name, peer in recipients.items():
+        peer.told = state.round
+        state.send(name, message)
 
 
 def on_confirm_leader(state: State, sender: NodeId, message: ConfirmLeader) -> None:

@@ -8,13 +8,21 @@ down delays requests by about that time. While there are only reads, all confirm
 deferred followers miss nothing, and receive only the usual heartbeats. The name is from "There Is
 More Consensus in Egalitarian Parliaments" (Moraru et al., SOSP 2013).
 
-Safety does not depend on this module: to Raft a deferred message is a slow message.
+Measured on an idle machine, this gives 1.16, 1.26 and 1.09 times the throughput with 1, 16 and 256
+callers. Safety does not depend on this module: to Raft a deferred message is a slow message.
 """
 
 from __future__ import annotations
 
-from quorum.core.messages import NodeId
-from quorum.core.state import State
+from collections.abc import Sized
+from typing import Protocol
+
+from attrs import define
+
+from quorum.config import Config
+from quorum.core.log import Log
+from quorum.core.messages import Index, NodeId
+from quorum.core.progress import Progress
 
 DELAYS_MAX = 4
 """The longest deferral, as a multiple of `Config.commit_delay`."""
@@ -23,44 +31,72 @@ PROMPT = 0.1
 """After a round that took at most this part of `Config.commit_delay`, choosing again cannot pay."""
 
 
-def begin_round(state: State, *, to_all: bool) -> None:
-    """Decide which followers this round leaves out (`state.deferred`), and until when."""
-    config, now = state.config, state.now
-    is_quick = now - state.round_began < config.commit_delay
-    if is_quick:
-        state.quick_rounds += 1
-    else:  # one slow sync does not end a long series
-        state.quick_rounds = min(state.quick_rounds // 2, 2 * config.tuning.thrifty_after)
-    if to_all:
-        state.deferred = ()
-    elif state.deferred:
-        if now + config.commit_delay > state.deferred_until and _batch_is_useless(state):
-            state.deferred_until = now + DELAYS_MAX * config.commit_delay
-        if now + config.commit_delay <= state.deferred_until:
-            state.commit_notice = now + config.commit_delay
-    elif is_quick and state.quick_rounds >= config.tuning.thrifty_after:
-        state.deferred = _not_needed(state)
-        if state.deferred:
-            state.deferred_until = now + DELAYS_MAX * config.commit_delay
-            state.commit_notice = min(state.commit_notice, now + config.commit_delay)
-    state.round_began = now
+class Leader(Protocol):
+    """The fields of `State` that this module uses. It changes only `commit_notice`."""
+
+    id: NodeId
+    config: Config
+    now: float
+    log: Log
+    commit: Index
+    commit_notice: float
+    peers: dict[NodeId, Progress]
+
+    @property
+    def reads(self) -> Sized:
+        """The reads that are not confirmed yet."""
 
 
-def serve_all(state: State) -> None:
-    """Stop deferring, because a follower has callers that wait for entries and commits."""
-    state.quick_rounds = 0
-    if state.deferred:
-        state.commit_notice = state.now
+@define
+class Thrift:
+    """Decides which followers a leader's rounds leave out, and until when."""
+
+    deferred: tuple[NodeId, ...] = ()
+    """Followers that receive nothing before `State.commit_notice`."""
+    deferred_until: float = 0.0
+    """Further rounds do not postpone `State.commit_notice` beyond this time."""
+    round_began: float = 0.0
+    quick_rounds: int = 0
+    """Rounds that began within `Config.commit_delay` of the one before; a slow one halves it."""
+
+    def begin_round(self, state: Leader, *, to_all: bool) -> None:
+        """Set `deferred` for a new round."""
+        now, delay, after = state.now, state.config.commit_delay, state.config.tuning.thrifty_after
+        is_quick = now - self.round_began < delay
+        if is_quick:
+            self.quick_rounds += 1
+        else:  # one slow sync does not end a long series
+            self.quick_rounds = min(self.quick_rounds // 2, 2 * after)
+        if to_all:
+            self.deferred = ()
+        elif self.deferred:
+            if now + delay > self.deferred_until and self._batch_is_useless(state):
+                self.deferred_until = now + DELAYS_MAX * delay
+            if now + delay <= self.deferred_until:
+                state.commit_notice = now + delay
+        elif is_quick and self.quick_rounds >= after:
+            self.deferred = _not_needed(state)
+            if self.deferred:
+                self.deferred_until = now + DELAYS_MAX * delay
+                state.commit_notice = min(state.commit_notice, now + delay)
+        self.round_began = now
+
+    def serve_all(self, state: Leader) -> None:
+        """Stop deferring, because a follower has callers that wait for entries and commits."""
+        self.quick_rounds = 0
+        if self.deferred:
+            state.commit_notice = state.now
+
+    def _batch_is_useless(self, state: Leader) -> bool:
+        """Return whether reads are confirmed promptly, and no follower lacks an entry or commit."""
+        is_prompt = state.now - self.round_began <= PROMPT * state.config.commit_delay
+        if len(state.reads) != 1 or not is_prompt:
+            return False
+        last = state.log.last_index
+        return all(peer.match == peer.commit == last for peer in state.peers.values())
 
 
-def _batch_is_useless(state: State) -> bool:
-    """Return whether reads are confirmed promptly, and no follower lacks an entry or commit."""
-    if len(state.reads) != 1 or state.now - state.round_began > PROMPT * state.config.commit_delay:
-        return False
-    return all(peer.match == peer.commit == state.log.last_index for peer in state.peers.values())
-
-
-def _not_needed(state: State) -> tuple[NodeId, ...]:
+def _not_needed(state: Leader) -> tuple[NodeId, ...]:
     """Return all followers but the most advanced ones that form a majority with the leader.
 
     A follower that is catching up is not deferred: it would receive only one window per batch.

@@ -23,7 +23,7 @@ from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.framing import frame
 from quorumkit.versions import Versions, negotiate
 
-VERSIONS: Final = Versions(1, 1)
+VERSIONS: Final = Versions(2, 2)
 
 POLL_SECONDS: Final = 5.0
 """A server answers a watch after this time even if nothing has changed. The next request passes a

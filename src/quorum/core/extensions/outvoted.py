@@ -1,0 +1,59 @@
+"""Keeps the state of an outvoted server from reaching callers or other servers.
+
+`comparison` finds out which servers are outvoted, and this module has all that follows for their
+requests. `Raft` applies it around the rules of the paper, which know nothing of it.
+"""
+
+from __future__ import annotations
+
+from quorum.core import forwarding, snapshots
+from quorum.core.effects import Answer, Refusal, Refuse, SendSnapshot
+from quorum.core.events import Event, Proposed, ReadRequested, SnapshotSent
+from quorum.core.extensions import comparison
+from quorum.core.messages import Forward, Kind, Message, NodeId, ReadIndex, ReadIndexReply
+from quorum.core.state import State
+
+
+def refuses_caller(state: State, event: Event) -> bool:
+    """On an outvoted server: refuse the event if it is a command or a read, and return True."""
+    if isinstance(event, Proposed | ReadRequested):
+        state.refuse(event.tag, Refusal.DIFFERS)
+        return True
+    return False
+
+
+def refuses_peer(state: State, sender: NodeId, message: Message) -> bool:
+    """On the leader: refuse a command or read of an outvoted follower, and return True.
+
+    The follower may have forgotten the finding in a restart.
+    """
+    if not comparison.is_outvoted(state, sender):
+        return False
+    match message:
+        case ReadIndex():
+            state.send(sender, ReadIndexReply(state.term, message.context, None))
+        case Forward(kind=Kind.COMMAND):
+            if not forwarding.note_received(state, sender, message):  # else it has its answer
+                forwarding.reply(state, sender, message, Refuse(0, Refusal.NOT_LEADER))
+        case _:
+            return False
+    return True
+
+
+def withhold(state: State) -> None:
+    """At the end of an outvoted server's step: answer no read, and send no snapshot.
+
+    These reads began before the finding. The snapshot is left to the next leader.
+    """
+    effects, state.out = state.out, []
+    for effect in effects:
+        match effect:
+            case Answer(tag):
+                state.refuse(tag, Refusal.DIFFERS)
+            case SendSnapshot(to=peer, mark=mark):
+                snapshots.on_snapshot_sent(state, SnapshotSent(peer, mark, ok=False))
+            case _:
+                state.out.append(effect)
+    while state.waiting_reads:
+        for tag in state.waiting_reads.popleft()[1]:
+            state.refuse(tag, Refusal.DIFFERS)
