@@ -1,4 +1,4 @@
-"""The files and peers of release 0.2 are refused with a clear error, and its files are unchanged."""
+"""The files and peers of release 0.2 are refused with a clear error. Its files stay unchanged."""
 
 from __future__ import annotations
 
