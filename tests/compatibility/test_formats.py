@@ -96,8 +96,8 @@ async def test_a_later_database_is_refused(release):
 @pytest.mark.parametrize(
     ("name", "old", "new"),
     [
-        ("bootstrap.json", b"{", b'{"format": 99,'),
-        ("keyring.json", b"{", b'{"format": 99,'),
+        ("bootstrap.json", b'"format": 3', b'"format": 99'),
+        ("keyring.json", b'"format": 3', b'"format": 99'),
         ("registrations", b" 1\n", b" 99\n"),
     ],
 )

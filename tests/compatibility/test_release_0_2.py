@@ -14,7 +14,6 @@ from catalog.rpc import channel as rpc_channel
 from catalog.rpc import frames
 from catalog.rpc.connections import open_connections
 from catalog.rpc.serving import Serving
-from catalog_agent import snapshots
 from quorum.backup import restore
 from quorum.cli.app import main
 from quorum.trio.remote import channel
@@ -63,23 +62,14 @@ async def test_a_backup_is_refused(refused_release):
     assert before == files_in(refused_release)
 
 
-async def test_a_catalog_server_refuses_its_directory(refused_release):
+@pytest.mark.parametrize("name", ["s1", "c1"])
+async def test_a_catalog_agent_refuses_its_directory(refused_release, name):
     """The earlier release can still start on it."""
     before = files_in(refused_release)
-    with pytest.raises((catalog.StartError, quorum.UnsupportedFormat), match=EARLIER):
-        async with catalog.open_catalog(settings_of(refused_release, "s1")):
+    with pytest.raises(catalog.StartError, match=EARLIER):
+        async with catalog.open_catalog(settings_of(refused_release, name)):
             pass
     assert before == files_in(refused_release)
-
-
-async def test_a_saved_registry_is_refused(refused_release):
-    """The cluster keeps its data."""
-    async with catalog.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as agent:
-        await agent.wait_leader()
-        await agent.put("kept", b"")
-        with pytest.raises(catalog.CatalogError, match=EARLIER):
-            await snapshots.restore(agent, (refused_release / "catalog-snapshot").read_bytes())
-        assert ["kept"] == [*await agent.keys("")]
 
 
 def test_a_raft_server_is_refused(refused_release):

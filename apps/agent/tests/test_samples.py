@@ -12,22 +12,33 @@ from pathlib import Path
 import pytest
 import trio
 
-from catalog import AgentConfig, ProtocolError, Service
+from catalog import AgentConfig, ProtocolError, Refused, Service
 from catalog_agent import snapshots
 from catalog_agent.registry import open_agent
 from tests.compatibility.test_formats import LATER
 
 SAMPLES = Path(__file__).with_name("samples")
 DEV = AgentConfig.dev(name="s1", bind="127.0.0.1:0")
+REFUSED = SAMPLES / "0.2.snapshot"
+RESTORED = sorted({*SAMPLES.glob("*.snapshot")} - {REFUSED})
 
 
-@pytest.mark.parametrize("path", sorted(SAMPLES.glob("*.snapshot")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", RESTORED, ids=lambda path: path.stem)
 async def test_a_saved_registry_is_restored(path):
     """The file is that of `catalog snapshot save`."""
     async with open_agent(DEV) as agent:
         await agent.wait_leader()
         await snapshots.restore(agent, path.read_bytes())
         assert ["after", "before", "lock"] == [*await agent.keys("")]
+
+
+async def test_a_registry_that_release_0_2_saved_is_refused():
+    """The cluster keeps its data."""
+    async with open_agent(DEV) as agent:
+        await agent.put("kept", b"")
+        with pytest.raises(Refused, match="use the earlier release"):
+            await snapshots.restore(agent, REFUSED.read_bytes())
+        assert ["kept"] == [*await agent.keys("")]
 
 
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])

@@ -15,7 +15,7 @@ from __future__ import annotations
 import base64
 import logging
 import os
-from typing import Any, Final
+from typing import Final
 
 from attrs import field, frozen
 from attrs.validators import min_len
@@ -112,7 +112,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         if config.data_dir is None:
             return None if encrypt is None else rumor.Keyring(encrypt)
         name, remedy = FILE_WAN if wan else FILE, "restore it, or delete it"
-        file = SavedFile(config.data_dir, name, SavedKeys, remedy, _upgrade)
+        file = SavedFile(config.data_dir, name, SavedKeys, remedy)
         setting = "" if encrypt is None else rumor.Keyring.fingerprint(encrypt)
         saved = file.load()
         stored_setting, keys = ("", ()) if saved is None else (saved.encrypt, saved.decoded())
@@ -130,11 +130,6 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         return StoredKeyring(file, setting, *keys) if keys else None
     except rumor.ConfigError as error:
         raise StartError(f"gossip has no keys: {error}") from error
-
-
-def _upgrade(content: Any) -> Any:
-    """Convert the file of version 0.1.0, which had only the keys."""
-    return {"encrypt": "", "keys": content} if isinstance(content, list) else content
 
 
 async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 from uuid import UUID
 
 from attrs import frozen
@@ -18,9 +18,12 @@ from quorumkit.versions import check_format
 
 T = TypeVar("T")
 
-FORMAT: Final = 2
-"""The version of a JSON file that names none under the key `format`. Other unknown keys are
-ignored, and lost at the next write."""
+FORMAT: Final = 3
+"""The version that each JSON file names under the key `format`. Other unknown keys are ignored, and
+lost at the next write."""
+
+UNNAMED_FORMAT: Final = 2
+"""The version of a JSON file without that key, as release 0.2 wrote it."""
 
 
 @frozen
@@ -33,8 +36,6 @@ class SavedFile(Generic[T]):
     kind: type[T]
     remedy: str
     """What the operator should do if the file is damaged."""
-    upgrade: Callable[[Any], Any] | None = None
-    """Converts the JSON that an earlier release wrote, and returns any other unchanged."""
 
     def __str__(self) -> str:
         return str((self.directory or Path()) / self.name)
@@ -55,15 +56,20 @@ class SavedFile(Generic[T]):
         if self.directory is None:
             return
         plain = _converter().unstructure(value, self.kind)
-        text = json.dumps(plain, indent=2) if self.name.endswith(".json") else plain
+        text = json.dumps({"format": FORMAT} | plain, indent=2) if self._is_json else plain
         self.directory.mkdir(0o700, parents=True, exist_ok=True)
         write_durably(self.directory / self.name, f"{text}\n".encode(), mode=0o600)
 
+    @property
+    def _is_json(self) -> bool:
+        return self.name.endswith(".json")
+
     def _parse(self, data: bytes) -> T:
-        plain = json.loads(data) if self.name.endswith(".json") else data.decode().strip()
-        if isinstance(plain, dict) and isinstance(found := plain.get("format"), int):
+        plain = json.loads(data) if self._is_json else data.decode().strip()
+        if isinstance(plain, dict):
+            found = plain.pop("format", UNNAMED_FORMAT)
             check_format(found, FORMAT, file=self, error=StartError)
-        return _converter().structure(self.upgrade(plain) if self.upgrade else plain, self.kind)
+        return _converter().structure(plain, self.kind)
 
 
 def read_saved(path: Path, parse: Callable[[bytes], T], remedy: str) -> T | None:

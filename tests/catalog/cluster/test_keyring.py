@@ -105,11 +105,11 @@ def test_invalid_changes_are_not_stored(config):
     [
         "{",
         "[]",
-        json.dumps({"encrypt": "", "keys": []}),
-        json.dumps({"encrypt": "", "keys": ["x"]}),
-        json.dumps({"encrypt": "", "keys": [7]}),
-        json.dumps({"encrypt": 7, "keys": [ENCRYPT]}),
-        json.dumps({"encrypt": "", "keys": ["AAAA"]}),
+        json.dumps({"format": 3, "encrypt": "", "keys": []}),
+        json.dumps({"format": 3, "encrypt": "", "keys": ["x"]}),
+        json.dumps({"format": 3, "encrypt": "", "keys": [7]}),
+        json.dumps({"format": 3, "encrypt": 7, "keys": [ENCRYPT]}),
+        json.dumps({"format": 3, "encrypt": "", "keys": ["AAAA"]}),
     ],
 )
 def test_a_damaged_file_is_refused(config, damage):

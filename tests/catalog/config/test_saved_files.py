@@ -8,7 +8,7 @@ from catalog.cluster.bootstrap import BootstrapState
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
 
-ME = b'{"me": {"name": "a", "nonce": "n"}, "cluster": "c", '
+ME = b'{"format": 3, "me": {"name": "a", "nonce": "n"}, "cluster": "c", '
 
 
 def test_a_value_is_read_as_it_was_saved(tmp_path):
@@ -24,7 +24,15 @@ def test_a_value_is_read_as_it_was_saved(tmp_path):
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"\xff", b"{}", b"[]", b"5", ME + b'"agreed": "no"}', ME + b'"admission": ["", 3]}'],
+    [
+        b"",
+        b"\xff",
+        b'{"format": 3}',
+        b"[]",
+        b"5",
+        ME + b'"agreed": "no"}',
+        ME + b'"admission": ["", 3]}',
+    ],
 )
 def test_a_damaged_file_is_refused(tmp_path, data):
     """Nothing is converted or guessed, and the error says what to do."""
