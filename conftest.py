@@ -136,7 +136,7 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-WITHOUT_WHEELS = {"re2": "quorumkit[patterns]", "grpc": "named 'grpc'", "psycopg2": "'psycopg2'"}
+WITHOUT_WHEELS = {"grpc": "named 'grpc'", "psycopg2": "'psycopg2'"}
 """Modules that have no wheels for a free-threaded Python, with a part of the error for each."""
 
 

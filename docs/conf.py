@@ -1,4 +1,4 @@
-"""The documentation as a site: `sphinx-build -n -W docs build/docs`, with the group `docs`.
+"""The documentation as a site: `sphinx-build -n -W -c docs . build/docs`, with the group `docs`.
 
 The pages are Markdown. Docstrings are prose with `names` in single quotes and indented code, which
 is nearly reStructuredText; `as_rst` does the rest.
@@ -21,7 +21,9 @@ extensions = ["myst_parser", "sphinx.ext.autodoc"]
 html_theme = "furo"
 html_title = "quorumkit"
 html_show_copyright = False
-exclude_patterns = ["plots"]
+root_doc = "docs/index"
+include_patterns = ["docs/**", "apps/*/docs/**"]
+exclude_patterns = [".*", "build"]
 default_role = "py:obj"
 myst_heading_anchors = 4
 myst_enable_extensions = ["colon_fence"]

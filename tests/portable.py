@@ -228,7 +228,17 @@ async def test_a_datagram_to_a_closed_port_does_not_stop_gossip():
 def test_an_agent_serves_http_dns_and_the_command_line(start):
     """Its DNS listens on all addresses, and outlives a client that is gone before its response."""
     (bind, http), (port,) = addresses(2), free_ports(1)
-    start("catalog", "agent", "--dev", "--bind", bind, "--http", http, "--dns", f"0.0.0.0:{port}")
+    start(
+        "catalog_agent",
+        "agent",
+        "--dev",
+        "--bind",
+        bind,
+        "--http",
+        http,
+        "--dns",
+        f"0.0.0.0:{port}",
+    )
     query = dns.message.make_query("web.service.consul", "SRV")
     with httpx.Client(base_url=f"http://{http}/v1", trust_env=False, timeout=PATIENCE) as web:
         for _ in range(PATIENCE * 5):
@@ -237,8 +247,7 @@ def test_an_agent_serves_http_dns_and_the_command_line(start):
                     break
             time.sleep(0.2)
         web.put("/agent/service/register", json={"Name": "web", "Port": 80}).raise_for_status()
-        web.get("/agent/host").raise_for_status()
-    assert "green" == run("catalog", "kv", "get", "color", "--agent", bind).stdout.strip()
+    assert "green" == run("catalog_agent", "kv", "get", "color", "--agent", bind).stdout.strip()
     with socket.socket(type=socket.SOCK_DGRAM) as impatient:
         impatient.sendto(query.to_wire(), ("127.0.0.1", port))
     for ask in (dns.query.udp, dns.query.udp, dns.query.tcp):
@@ -263,7 +272,7 @@ def test_the_consumer_of_the_readme_calls_its_provider(agent, start, tmp_path, m
 def test_the_command_line_prints_all_characters(agent):
     """The default encoding of a pipe on Windows lacks most of them."""
     agent.put("Łódź", b"")
-    assert "Łódź" in run("catalog", "kv", "list", "--agent", agent.address).stdout
+    assert "Łódź" in run("catalog_agent", "kv", "list", "--agent", agent.address).stdout
 
 
 @pytest.mark.parametrize("key", KEYS)
@@ -291,7 +300,9 @@ def test_ctrl_c_ends_a_blocking_call(agent):
 def test_a_program_runs_under_a_lock(agent):
     """It learns the key, and its status is passed on."""
     program = "import os; print(os.environ['CATALOG_LOCK_KEY']); exit(7)"
-    done = run("catalog", "lock", "--agent", agent.address, "job", sys.executable, "-c", program)
+    done = run(
+        "catalog_agent", "lock", "--agent", agent.address, "job", sys.executable, "-c", program
+    )
     assert (7, "job\n") == (done.returncode, done.stdout), done.stderr
 
 
@@ -347,5 +358,5 @@ async def test_a_failed_check_names_the_reason():
 @pytest.mark.parametrize("flags", [("--partition",), ("--seconds", "1")], ids=["gossip", "raft"])
 def test_the_demo_runs(flags):
     """It starts and kills processes."""
-    done = run("catalog", "demo", "--json", *flags)
+    done = run("catalog_agent", "demo", "--json", *flags)
     assert (0, []) == (done.returncode, json.loads(done.stdout)["failed"]), done.stderr

@@ -26,16 +26,19 @@ RUN_WITHOUT_MARKERS = {
 }
 README_COMMANDS = ("demo command", "test command", "long test command")
 """`.ci/run` runs the tests with these words, and `test_demo.py` runs the demo."""
-TESTS = [path.read_text() for path in ROOT.glob("tests/test_*.py")]
+TESTS = [
+    path.read_text()
+    for path in (*ROOT.glob("tests/test_*.py"), *ROOT.glob("apps/*/tests/test_*.py"))
+]
+PAGES = [*DOCS.rglob("*.md"), *ROOT.glob("apps/*/docs/*.md")]
 
 
 def test_every_page_has_a_place_in_the_site():
     """Each is in one table of contents, and nothing else is."""
     index = (DOCS / "index.md").read_text()
     tables = re.findall(r"^```\{toctree\}\n(.*?)^```", index, re.MULTILINE | re.DOTALL)
-    listed = re.findall(r"^(\w.*)$", "\n".join(tables), re.MULTILINE)
-    pages = {str(path.relative_to(DOCS).with_suffix("")) for path in DOCS.rglob("*.md")}
-    assert sorted(pages - {"index"}) == sorted(listed)
+    listed = re.findall(r"^([\w.].*)$", "\n".join(tables), re.MULTILINE)
+    assert sorted(PAGES) == sorted((DOCS / f"{name}.md").resolve() for name in ["index", *listed])
 
 
 def is_run(page: Path, marker: str, language: str, code: str) -> bool:
@@ -53,7 +56,7 @@ def is_run(page: Path, marker: str, language: str, code: str) -> bool:
 def test_each_code_block_is_run_or_marked_as_a_fragment():
     """A block that no test runs has `<!-- fragment -->` above it. In Python it must compile."""
     unmarked = []
-    for page in [ROOT / "README.md", *DOCS.rglob("*.md")]:
+    for page in [ROOT / "README.md", *ROOT.glob("apps/*/README.md"), *PAGES]:
         for marker, language, code in BLOCK.findall(page.read_text()):
             if (marker, language) == ("fragment", "python"):
                 compile(code, page, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
@@ -68,11 +71,25 @@ def test_each_code_block_is_run_or_marked_as_a_fragment():
 @pytest.mark.lint
 def test_the_site_is_built_without_a_warning(tmp_path):
     """Its reference has each public name. This needs the dependency group `docs`."""
-    line = [sys.executable, "-m", "sphinx", "-n", "-W", "-q", str(DOCS), str(tmp_path)]
+    line = [
+        sys.executable,
+        "-m",
+        "sphinx",
+        "-n",
+        "-W",
+        "-q",
+        "-c",
+        str(DOCS),
+        str(ROOT),
+        str(tmp_path),
+    ]
     done = subprocess.run(line, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stderr
-    built, page = (tmp_path / "reference.html").read_text(), (DOCS / "reference.md").read_text()
+    built, page = (
+        (tmp_path / "docs" / "reference.html").read_text(),
+        (DOCS / "reference.md").read_text(),
+    )
     assert [] == [
         name
         for package in ("quorum", "rumor", "catalog")

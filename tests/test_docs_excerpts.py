@@ -9,7 +9,6 @@ from inspect import iscoroutine
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
-from uuid import uuid4
 
 import pytest
 import trio
@@ -17,17 +16,12 @@ import trio
 import catalog
 import rumor
 from catalog.features import kv
-from catalog_agent.features import queries
 from rumor.testing import MemoryNetwork
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 TEXT = (DOCS / "gossip.md").read_text() + (DOCS / "registry.md").read_text()
 EXCERPTS = dict(re.findall(r"<!-- excerpt: (\w+) -->\n```python\n(.*?)```", TEXT, re.DOTALL))
-PUBLIC = {
-    name: getattr(module, name)
-    for module in (rumor, catalog, kv, queries)
-    for name in module.__all__
-}
+PUBLIC = {name: getattr(module, name) for module in (rumor, catalog, kv) for name in module.__all__}
 
 
 async def run(excerpt: str, variables: dict[str, Any]) -> None:
@@ -99,14 +93,13 @@ async def test_a_service_is_registered_found_and_drained(agent):
     assert scope.cancelled_caught
 
 
-async def test_keys_locks_and_prepared_queries_work(agent):
+async def test_keys_and_locks_work(agent):
     """The lock's block writes with a fencing token."""
     storage = AsyncMock()
-    names: dict[str, Any] = {"catalog": agent, "uuid4": uuid4, "storage": storage, "data": b""}
+    names: dict[str, Any] = {"catalog": agent, "storage": storage, "data": b""}
 
-    for excerpt in ("transaction", "locks", "prepared"):
+    for excerpt in ("transaction", "locks"):
         await run(excerpt, names)
 
     assert b"2" == (await agent.get("config/version")).value
     storage.write.assert_awaited_once_with(b"", fence=names["held"].token.lock_index)
-    assert () == names["found"].instances

@@ -14,7 +14,11 @@ import rumor
 
 ROOT = Path(__file__).resolve().parent.parent
 README = (ROOT / "README.md").read_text("utf-8")
-DOCS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+DOCS = [
+    ROOT / "README.md",
+    *sorted((ROOT / "docs").rglob("*.md")),
+    *sorted(ROOT.glob("apps/**/*.md")),
+]
 
 
 def example(name: str) -> str:
@@ -43,7 +47,7 @@ def test_the_examples_run_as_written(name, printed):
     assert printed == done.stdout
 
 
-@pytest.mark.parametrize("path", DOCS, ids=lambda path: path.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda path: path.relative_to(ROOT).as_posix())
 def test_links_lead_somewhere(path):
     """Relative links name files that are there."""
     for target in re.findall(r"\]\(([^)#]+)(?:#[^)]*)?\)", path.read_text()):
@@ -72,3 +76,11 @@ def test_every_setting_and_error_named_in_the_docs_exists():
     table = (ROOT / "docs" / "guarantees.md").read_text()
     for error in re.findall(r"^\| `([A-Z]\w+)", table, re.MULTILINE):
         assert hasattr(quorum, error), error
+
+
+def test_the_program_about_access_control_is_denied_one_key():
+    """The example named tokens runs as written."""
+    page = (ROOT / "docs" / "access-control.md").read_text()
+    (code,) = re.findall(r"(?s)<!-- example: tokens -->\n```python\n(.*?)```", page)
+
+    assert b"denied" == subprocess.check_output([sys.executable, "-c", code], timeout=60).strip()

@@ -6,6 +6,7 @@ import ast
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
@@ -14,8 +15,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
-SOURCES = sorted((ROOT / "src").rglob("*.py"))
-TESTS = sorted((ROOT / "tests").rglob("test_*.py"))
+SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
+TESTS = sorted([*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("apps/*/tests/**/test_*.py")])
 
 FUNCTION_LINES_MAX = 70
 IMPURE = {
@@ -207,9 +208,9 @@ def test_each_file_of_a_core_has_its_test_file(package):
 
 def test_each_package_tells_type_checkers_that_it_is_typed():
     """Without the marker in `quorumkit`, users would see all of `aio` and `blocking` as `Any`."""
-    packages = {path.parent for path in ROOT.glob("src/*/__init__.py")}
+    packages = [*ROOT.glob("src/*/__init__.py"), *ROOT.glob("apps/*/src/*/__init__.py")]
 
-    assert packages == {path.parent for path in ROOT.glob("src/*/py.typed")}
+    assert [] == [name_of(path) for path in packages if not path.with_name("py.typed").exists()]
 
 
 def test_public_names_are_those_in_all():
@@ -218,3 +219,25 @@ def test_public_names_are_those_in_all():
         module = __import__(package)
         assert module.__doc__
         assert all(hasattr(module, name) for name in module.__all__)
+
+
+def test_the_library_with_its_tests_and_examples_needs_no_application():
+    """`python -m tests.versions --wheel` runs them with the library alone."""
+    application = re.compile(r"\b(catalog_agent|quorum_patroni|apps\.(agent|patroni))\b")
+    paths = [path for top in ("src", "tests", "examples") for path in ROOT.glob(f"{top}/**/*.py")]
+    found = {name_of(path) for path in paths if application.search(path.read_text("utf-8"))}
+
+    assert {"tests/portable.py", "tests/test_tidy.py"} == found  # the first is for whole programs
+    assert not application.search((ROOT / "docs" / "reference.md").read_text())
+
+
+@pytest.mark.parametrize("folder", sorted(ROOT.glob("apps/*/")), ids=lambda folder: folder.name)
+def test_an_application_is_released_with_the_library(folder):
+    """It has the same version and licence, and needs exactly that version."""
+    library, own = (
+        tomllib.loads((one / "pyproject.toml").read_text())["project"] for one in (ROOT, folder)
+    )
+
+    assert library["version"] == own["version"]
+    assert own["dependencies"][0].endswith(f"=={library['version']}")
+    assert (ROOT / "LICENSE").read_text() == (folder / "LICENSE").read_text()

@@ -6,7 +6,7 @@ table, and the exit status is 0 only if every row passed.
     python -m tests.versions            # the README's first test command, twelve times
     python -m tests.versions --quick    # only the tests that depend most on versions
     python -m tests.versions --python 3.13 --only lowest -- -m long tests/quorum
-    python -m tests.versions --wheel    # check the distributions, and use the wheel without extras
+    python -m tests.versions --wheel    # build all wheels, and test the library's alone
     python -m tests.versions --lock     # bring tests/requirements.txt up to date
 
 It needs uv, which the dependency group `dev` installs, and `python3.11` and so on in the PATH.
@@ -27,8 +27,11 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 UV: Final = (sys.executable, "-m", "uv", "--quiet")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 RESOLUTIONS: Final = {"newest": "highest", "lowest": "lowest-direct"}
-NOT_FREE_THREADED: Final = ("google-re2", "grpcio", "psycopg2-binary")
+NOT_FREE_THREADED: Final = ("grpcio", "psycopg2-binary")
 """These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
+APPLICATIONS: Final = ("apps/agent", "apps/patroni")
+LIBRARY_TESTS: Final = ("tests", "--ignore=tests/test_benchmarks.py")
+"""The arguments of pytest for all that needs no application. Some benchmarks run the agent."""
 QUICK: Final = (
     "tests/compatibility",
     "tests/quorumkit",
@@ -77,7 +80,7 @@ def main(arguments: list[str] | None = None) -> int:
         return lock()
     pythons = options.python or PYTHONS
     if options.wheel:
-        rows = {f"Python {python}, wheel": check_wheel(python) for python in pythons}
+        rows = {f"Python {python}, wheel": check_wheel(python, options.tests) for python in pythons}
     else:
         tests = [*options.tests, *(QUICK if options.quick else ())]
         rows = {
@@ -100,13 +103,20 @@ def lock() -> int:
         "--group", "test", "--group", "lint", "--group", "docs",
         "--no-annotate", "--no-emit-index-url",
         "--custom-compile-command", "python -m tests.versions --lock",
-        "--output-file", "tests/requirements.txt", "pyproject.toml",
+        "--no-emit-package", "quorumkit", "--output-file", "tests/requirements.txt",
+        "pyproject.toml", *(f"{one}/pyproject.toml" for one in APPLICATIONS),
     ]  # fmt: skip
     return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 
 def run_tests(python: str, versions: str, tests: list[str]) -> str:
     """Run the tests in a fresh environment. `lowest` means the lowest release that has a wheel."""
+    applications: tuple[str, ...] = APPLICATIONS
+    if python.endswith("t"):  # RE2, which the agent needs, has no wheels for it
+        applications = ("apps/patroni",)
+        tests = [one for one in tests if not one.startswith("apps/agent")]
+        if not any(Path(ROOT, one.partition("::")[0]).exists() for one in tests if one):
+            tests += [*LIBRARY_TESTS, "apps/patroni/tests"]
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, excluded = Path(directory, "bin", "python"), Path(directory, "excluded.txt")
         excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))
@@ -114,7 +124,7 @@ def run_tests(python: str, versions: str, tests: list[str]) -> str:
             *UV, "pip", "install", "--python", interpreter, "--resolution", RESOLUTIONS[versions],
             "--only-binary", ":all:", "--no-binary", "ydiff",  # Patroni needs it; it is pure Python
             "--excludes", excluded, "--editable", ".", "--requirements", "pyproject.toml",
-            "--all-extras", "--group", "test",
+            "--all-extras", "--group", "test", *(f"--editable={one}" for one in applications),
         ]  # fmt: skip
         steps = {
             f"there is no python{python}": new_environment(python, directory),
@@ -124,30 +134,36 @@ def run_tests(python: str, versions: str, tests: list[str]) -> str:
         return follow(steps)
 
 
-def check_wheel(python: str) -> str:
-    """Build both distributions, and run the examples with only the wheel installed."""
+def check_wheel(python: str, tests: list[str]) -> str:
+    """Build all distributions, and run the examples and tests with the library's wheel alone.
+
+    The examples run before anything else is installed. The tests get the extras and their tools.
+    """
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, dist = Path(directory, "bin", "python"), Path(directory, "dist")
-        if (outcome := follow({"the build failed": [*UV, "build", "-o", dist]})) != "passed":
+        builds: dict[str, list[object]] = {
+            f"the build of {one} failed": [*UV, "build", "-o", dist, one]
+            for one in (".", *APPLICATIONS)
+        }
+        if (outcome := follow(builds)) != "passed":
             return outcome
-        (wheel,), (sources,) = dist.glob("*.whl"), dist.glob("*.tar.gz")
+        (wheel,), excluded = dist.glob("quorumkit-*.whl"), Path(directory, "excluded.txt")
+        excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))
         install = [*UV, "pip", "install", "--python", interpreter, "--only-binary=:all:", wheel]
-        steps = {
-            "twine failed": [
-                *UV,
-                "tool",
-                "run",
-                "twine",
-                "check",
-                "--strict",
-                wheel,
-                sources,
-            ],
+        steps: dict[str, list[object]] = {
+            "twine failed": [*UV, "tool", "run", "twine", "check", "--strict", *dist.glob("q*")],
             f"there is no python{python}": new_environment(python, directory),
             "the installation failed": install,
         }
         for program in [ROOT / "tests" / "without_extras.py", *examples(Path(directory))]:
             steps[f"{program.name} failed"] = [interpreter, "-W", "error", program]
+        steps["the installation for the tests failed"] = [
+            *install, "--requirements", "pyproject.toml", "--all-extras", "--group", "test",
+            "--constraints", "tests/requirements.txt", "--excludes", excluded,
+        ]  # fmt: skip
+        steps["the tests failed"] = [
+            interpreter, "-m", "pytest", "--numprocesses=auto", *(tests or LIBRARY_TESTS),
+        ]  # fmt: skip
         return follow(steps)
 
 

@@ -24,7 +24,6 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parent.parent
 PYTHON: Final = "3.12"
 PACKAGES: Final = (
-    ".[agent]",
     "hypothesis",
     "pytest",
     "pytest-trio",
@@ -70,7 +69,8 @@ def install(home: Path) -> None:
     call(
         sys.executable, "-m", "uv", "pip", "install", "--quiet", "--target", packages,
         "--python-platform", "windows", "--python-version", PYTHON, "--link-mode", "copy",
-        "--constraints", "tests/requirements.txt", "--editable", *PACKAGES,
+        "--constraints", "tests/requirements.txt", "--editable", ".",
+        "--editable", "apps/agent", *PACKAGES,
     )  # fmt: skip
     sockets = packages / "trio" / "_core" / "_io_windows.py"
     sockets.write_text(sockets.read_text().replace(TRIO_QUESTION, TRIO_REPLACEMENT))

@@ -30,7 +30,7 @@ jobs:
           cache: pip
           cache-dependency-path: tests/requirements.txt
       - name: Install
-        run: python -m pip install --requirement tests/requirements.txt --editable .
+        run: python -m pip install --requirement tests/requirements.txt --editable . --editable apps/agent --editable apps/patroni
       - name: Whole programs, disks and sockets
         run: python -m pytest @tests/portable.txt
       - name: The README's test command

@@ -1,8 +1,8 @@
-# Three servers of the registry; see docs/discovery.md. They use neither TLS nor access control.
+# Three servers of the registry; see docs/containers.md. They use neither TLS nor access control.
 name: catalog
 
 x-server: &server
-  build: {context: .., dockerfile: apps/agent/deploy/catalog.Containerfile}
+  build: {context: ../../.., dockerfile: apps/agent/deploy/catalog.Containerfile}
   restart: unless-stopped
   networks:
     default:

@@ -1,4 +1,4 @@
-# Three servers of the registry; see docs/discovery.md. They use neither TLS nor access control.
+# Three servers of the registry; see docs/containers.md. They use neither TLS nor access control.
 apiVersion: v1
 kind: Service
 metadata:

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
 import pytest
 
-from catalog_agent.features.queries.values import Template
-from catalog_agent.patterns import PATTERN_CHARS_MAX, Pattern, _engine
+from catalog_agent.patterns import PATTERN_CHARS_MAX, Pattern
 
 
 @pytest.mark.parametrize(
@@ -49,13 +46,3 @@ def test_groups_are_the_match_and_its_groups() -> None:
     assert ("db-1", "db", "1") == Pattern("(web|db)-(.+)").groups("x db-1")
     assert ("b", "") == Pattern("(a)?b").groups("b")
     assert () == Pattern("a").groups("b")
-
-
-def test_without_the_extra_only_a_pattern_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The error names the extra. Values whose patterns are empty need no engine."""
-    monkeypatch.setitem(sys.modules, "re2", None)
-    _engine.cache_clear()
-
-    assert "" == Template().regexp
-    with pytest.raises(ValueError, match=r"pip install 'quorumkit\[patterns\]'"):
-        Template(regexp="web")

@@ -3,14 +3,13 @@
 Users send patterns with events, prepared queries and filters, and servers and agents match them.
 Python's own engine backtracks: one short pattern can keep it busy for hours. RE2 needs time that is
 linear in the length of the text, whatever the pattern, and is also the syntax that Consul accepts.
-It is in the extra `quorumkit[patterns]`.
 """
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Any, Final
 
+import re2
 from attrs import Attribute
 
 from catalog.limits import check_text
@@ -20,16 +19,11 @@ PROGRAM_BYTES_MAX: Final = 128 * 1024
 """Memory of one compiled pattern: it limits the time for compiling to a few milliseconds."""
 
 
-class PatternsUnavailable(ValueError):
-    """This process cannot match patterns, because RE2 is not installed."""
-
-
 class Pattern:
     """A compiled regular expression in RE2's syntax.
 
     Raises:
         ValueError: the text is not a valid pattern, or its program would be too large.
-        PatternsUnavailable: the extra is not installed.
 
     """
 
@@ -38,7 +32,9 @@ class Pattern:
             raise ValueError(
                 f"a pattern has at most {PATTERN_CHARS_MAX} characters, not {len(text)}"
             )
-        re2, options = _engine()
+        options = re2.Options()
+        options.max_mem = PROGRAM_BYTES_MAX
+        options.log_errors = False  # they are raised
         try:
             self._compiled = re2.compile(text, options)
         except (re2.error, UnicodeEncodeError) as error:
@@ -61,20 +57,3 @@ def check_pattern(self: object, attribute: Attribute[Any], value: str) -> None:
     check_text(self, attribute, value)
     if value:
         Pattern(value)
-
-
-@cache
-def _engine() -> tuple[Any, Any]:
-    """Import RE2 with the first pattern: most programs that import `catalog` need none."""
-    try:
-        import re2  # noqa: PLC0415
-    except ImportError as error:
-        raise PatternsUnavailable(
-            "regular expressions need an extra, in the program that sends them and on all agents "
-            "and servers: pip install 'quorumkit[patterns]'"
-        ) from error
-
-    options = re2.Options()
-    options.max_mem = PROGRAM_BYTES_MAX
-    options.log_errors = False  # they are raised
-    return re2, options

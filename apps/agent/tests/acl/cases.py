@@ -56,8 +56,6 @@ REQUESTS: dict[str, list[Request[Any]]] = {
     "event:write:ev": [FireEvent("ev")],
 }  # fmt: skip
 
-INTENTION = '{"SourceName":"web","DestinationName":"db","Action":"deny"}'
-PAIR = "?source=web&destination=db"
 KEY = '{"Key":"AAAAAAAAAAAAAAAAAAAAAA=="}'
 ENDPOINTS = {
     OPEN: """GET status/leader; GET status/peers; GET catalog/datacenters; GET agent/version;
@@ -70,21 +68,14 @@ ENDPOINTS = {
         GET agent/checks; GET agent/health/service/name/sv-local; GET event/list; GET query;
         GET query/qa/execute; GET query/qa-token/explain;
         GET coordinate/nodes; GET coordinate/node/node-x; GET acl/token/self; GET acl/replication;
-        POST acl/login; POST internal/acl/authorize []; GET connect/intentions;
+        POST acl/login; POST internal/acl/authorize [];
         GET overview; GET history; GET history/instances?at=2100-01-01T00:00:00Z; GET locks;
         GET instances; GET instances?service=sv-a;
-        GET connect/intentions/match?by=source&name=web; GET connect/intentions/{ID};
-        PUT connect/intentions/{ID} {INTENTION}; DELETE connect/intentions/{ID};
         PUT txn [{{"KV":{{"Verb":"get-tree","Key":"k"}}}}]""",
     "key:read:ka": "GET kv/ka; GET kv/ka?raw&stale",
     "key:write:ka": f"""PUT kv/ka; PUT kv/ka?acquire={ID}; DELETE kv/ka;
         PUT txn [{{"KV":{{"Verb":"delete","Key":"ka"}}}}]""",
     "key:write:ka*": 'DELETE kv/ka?recurse; PUT txn [{"KV":{"Verb":"delete-tree","Key":"ka"}}]',
-    "key:read:intentions/db/web": f"""GET connect/intentions/exact{PAIR};
-        GET connect/intentions/check{PAIR}""",
-    "key:write:intentions/db/web": f"""PUT connect/intentions/exact{PAIR} {{"Action":"deny"}};
-        DELETE connect/intentions/exact{PAIR};
-        POST connect/intentions {INTENTION}""",
     "session:write:n1": "PUT session/create",
     "session:write:node-x": f"PUT session/renew/{ID}; PUT session/destroy/{ID}",
     "node:write:node-x": """PUT catalog/register {"Node":"node-x","Address":"10.8.0.1"};
@@ -109,7 +100,7 @@ ENDPOINTS = {
         GET agent/monitor""",
     "agent:write:n1": """PUT agent/join/127.0.0.1:1; PUT agent/leave; PUT agent/reload;
         PUT agent/token/replication {}""",
-    "operator:read": """GET agent/host; GET operator/raft/configuration; GET operator/usage;
+    "operator:read": """GET operator/raft/configuration; GET operator/usage;
         GET operator/autopilot/configuration; GET operator/autopilot/health;
         GET operator/autopilot/state""",
     "operator:write": """PUT agent/force-leave/s9; DELETE operator/raft/peer?id=n1;

@@ -289,20 +289,6 @@ async def test_the_first_token_is_created_by_anyone_and_once(web):
     assert "Permission denied: ACL bootstrap no longer allowed (reset index: " in again.text
 
 
-async def test_the_most_specific_intention_decides(root, web):
-    """Without one the default policy does, and without permission there is no answer."""
-    path = "connect/intentions/{}?source={}&destination={}".format
-    await put(root, path("exact", "*", "db"), Action="allow")
-    await put(root, path("exact", "web", "db"), Action="deny")
-    for *pair, allowed in (("web", "db", False), ("api", "db", True), ("api", "mail", False)):
-        assert {"Allowed": allowed} == (await root.get(path("check", *pair))).json()
-    assert 403 == (await web.get(path("check", "web", "db"))).status_code
-    matched = (await root.get("connect/intentions/match?by=source&name=web")).json()
-    assert ["deny", "allow"] == [one["Action"] for one in matched["web"]]
-    await root.delete(path("exact", "web", "db"))
-    assert 404 == (await root.get(path("exact", "web", "db"))).status_code
-
-
 async def test_a_token_keeps_its_policies_for_other_data_centres(root):
     """Clients write back what they have read. Lists show the same hash as single reads."""
     policy = await put(root, "acl/policy", Name="far", Rules='acl = "read"', Datacenters=["dc2"])

@@ -202,37 +202,6 @@ def test_a_configuration_file_is_checked_without_an_agent(tmp_path: Path, capsys
     assert "'nam'" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(
-    ("text", "module", "extra"),
-    [
-        ('http = "127.0.0.1:8500"', "msgspec", "http"),
-        ('dns = "127.0.0.1:8600"', "dns", "dns"),
-        ('join = ["_gossip._tcp.example.org"]', "dns", "dns"),
-        (f'encrypt = "{"A" * 43}="', "cryptography", "encryption"),
-        (
-            '[[service]]\nname = "a"\ncheck = [{type = "http", url = "http://a/"}]',
-            "httpx",
-            "checks",
-        ),
-        ('[[service]]\nname = "a"\ncheck = [{type = "grpc", address = "a:1"}]', "h2", "checks"),
-    ],
-)
-def test_a_configuration_file_is_invalid_without_its_extras(
-    tmp_path: Path, capsys: Capture, text: str, module: str, extra: str
-) -> None:
-    """The error says what to install. A file that does not use the extra needs none."""
-    path, plain = tmp_path / "agent.toml", tmp_path / "plain.toml"
-    path.write_text(f'name = "c1"\n{text}\n')
-    plain.write_text('name = "c1"\n')
-    assert 0 == main(["validate", str(path)])
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setitem(sys.modules, module, None)
-        assert 0 == main(["validate", str(plain)])
-        assert 1 == main(["validate", str(path)])
-    assert f"pip install 'quorumkit[{extra}]'" in capsys.readouterr().err
-
-
 @pytest.mark.long
 def test_shells_complete_the_command(capsys: Capture) -> None:
     """The script is for the chosen shell, and knows the commands. Cyclopts writes it."""

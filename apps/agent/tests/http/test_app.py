@@ -20,7 +20,6 @@ from catalog_agent.registry import open_agent
 
 READS = (
     "agent/checks",
-    "agent/host",
     "agent/members",
     "agent/metrics",
     "agent/self",

@@ -219,16 +219,3 @@ async def test_a_lock_delay_counts_before_other_errors(web):
     steps = [{"Verb": "get", "Key": "b"}, {"Verb": "lock", "Key": "a", "Session": other}]
     answer = await web.put("txn", json=[{"KV": one} for one in steps])
     assert [1] == [one["OpIndex"] for one in answer.json()["Errors"]]
-
-
-async def test_intentions_have_ids(web):
-    """Older clients create, read, change and delete them so."""
-    body = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
-    created = (await web.post("connect/intentions", json=body)).json()
-    path = f"connect/intentions/{created['ID']}"
-
-    assert 500 == (await web.post("connect/intentions", json=body)).status_code
-    assert created == (await put(web, path, body | {"Action": "deny"})).json()
-    assert "deny" == (await get(web, path))["Action"]
-    assert (await web.delete(path)).json() is True
-    assert "Intention not found" == (await web.get(path)).text

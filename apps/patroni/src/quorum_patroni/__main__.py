@@ -6,10 +6,12 @@ import argparse
 import logging
 import sys
 from collections.abc import Sequence
-from importlib.util import find_spec
 from pathlib import Path
 
+import patroni
 import trio
+import yaml
+from patroni import config, exceptions, validator
 
 from quorum import ConfigError, QuorumError, open_replica
 from quorum.batteries import Leases
@@ -52,15 +54,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _module_path() -> Path:
     """Return where the module belongs. Patroni looks for stores in its own directory only."""
-    patroni = find_spec("patroni")
-    if patroni is None or patroni.origin is None:
-        raise ConfigError("Patroni is missing: pip install 'quorumkit[patroni]'")
-    return Path(patroni.origin).parent / "dcs" / "quorum.py"
+    return Path(patroni.__file__).parent / "dcs" / "quorum.py"
 
 
 def _load(path: Path) -> Settings:
-    import yaml  # noqa: PLC0415 - it comes with Patroni, whose absence has a better message
-
     try:
         found = yaml.safe_load(path.read_text())
     except yaml.YAMLError as error:
@@ -74,7 +71,6 @@ def _load(path: Path) -> Settings:
 
 def _validate(path: Path) -> None:
     """Check our section, and the others with Patroni's schema, which lists only its own stores."""
-    from patroni import config, exceptions, validator  # noqa: PLC0415 - a witness needs none
 
     def problems(found: dict[str, object]) -> list[str]:
         return list(validator.schema(found)) if "postgresql" in found else []

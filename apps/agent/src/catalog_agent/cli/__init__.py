@@ -10,8 +10,8 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from importlib.util import find_spec
 
+from catalog_agent.cli.app import run
 from catalog_agent.exit_status import FAILED, Failure
 from quorumkit.errors import first_error
 from quorumkit.system import use_utf8_streams
@@ -21,11 +21,6 @@ __all__ = ["main"]
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; return its exit status (see `catalog_agent.exit_status`)."""
-    if find_spec("cyclopts") is None:
-        sys.stderr.write("catalog: the command needs an extra: pip install 'quorumkit[cli]'\n")
-        return FAILED
-    from catalog_agent.cli.app import run  # noqa: PLC0415 - an extra
-
     use_utf8_streams()
     try:
         return run(sys.argv[1:] if arguments is None else arguments)

@@ -5,31 +5,54 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib.metadata import version
 from typing import Any, Final
 
 import trio
-from cyclopts import App, CycloptsError, Parameter
+from cyclopts import App, CycloptsError, Group, Parameter
 
 from catalog.errors import CatalogError, NoLeader
+from catalog_agent.cli.lock import with_delimiter
 from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
-MODULES: Final = {
-    "serve": ("agent",),
-    "queries": ("members", "nodes", "info", "datacenters", "lookup", "rtt"),
-    "registering": ("services", "maint"),
-    "watch": ("watch",),
-    "keys": ("kv",),
-    "sessions": ("session",),
-    "lock": ("lock",),
-    "monitoring": ("history", "top"),
-    "operating": ("operator", "snapshot", "event", "keyring"),
-    "housekeeping": ("leave", "force_leave", "join", "metrics", "reload"),
-    "access": ("acl",),
-    "import_consul": ("import_consul",),
-    "offline": ("demo", "tls", "keygen", "validate", "completion", "version"),
+COMMANDS: Final = {
+    "Run agents": {
+        "serve": ("agent",),
+        "offline": ("demo", "validate"),
+    },
+    "Services": {
+        "registering": ("services", "maint"),
+        "queries": ("lookup", "nodes"),
+        "watch": ("watch",),
+    },
+    "Keys, locks and events": {
+        "keys": ("kv",),
+        "lock": ("lock",),
+        "sessions": ("session",),
+        "operating": ("event",),
+    },
+    "Inspect the cluster": {
+        "queries": ("members", "info", "datacenters", "rtt"),
+        "monitoring": ("top", "history"),
+        "housekeeping": ("metrics",),
+    },
+    "Operate the cluster": {
+        "housekeeping": ("join", "leave", "force_leave", "reload"),
+        "operating": ("operator", "snapshot"),
+        "import_consul": ("import_consul",),
+    },
+    "Security": {
+        "access": ("acl",),
+        "offline": ("tls", "keygen"),
+        "operating": ("keyring",),
+    },
+    "This program": {
+        "offline": ("completion", "version"),
+    },
 }
-"""The functions and groups of commands in each module. A module is imported when it is needed."""
+"""The commands under each heading of the help, by module. Only the module of the command that runs
+is imported, because importing all would double the time of `catalog kv get`."""
 
 EPILOGUE: Final = """\
 Examples:
@@ -49,13 +72,7 @@ SIGINT, SIGTERM).
 def run(words: Sequence[str]) -> int:
     """Run a command line; return its exit status, or raise `Failure`."""
     if words[:1] == ["lock"]:
-        from catalog_agent.cli.lock import with_delimiter  # noqa: PLC0415 - as in MODULES
-
         words = with_delimiter(words)
-    elif words[:1] == ["agent"]:
-        from catalog_agent.cli.memory import tune_collector  # noqa: PLC0415 - as in MODULES
-
-        tune_collector()  # collections would take a fifteenth of the time of the agent's imports
     app = build_app(*words[:1])
     names, apps, rest = app.parse_commands(list(words))
     where = f"{' '.join(names)}: " if names else ""
@@ -74,17 +91,24 @@ def run(words: Sequence[str]) -> int:
 
 def build_app(command: str = "") -> App:
     """Return a parser for at least this command; by default for all, which takes longer."""
-    known = {name.replace("_", "-"): f"{m}:{name}" for m in MODULES for name in MODULES[m]}
+    groups = {heading: Group(heading, sort_key=at) for at, heading in enumerate(COMMANDS)}
+    known = {
+        name.replace("_", "-"): (f"catalog_agent.cli.{module}:{name}", groups[heading])
+        for heading, modules in COMMANDS.items()
+        for module, names in modules.items()
+        for name in names
+    }
     app = App(
         name="catalog",
         help="Run and query the agents of a service registry.",
         help_epilogue="" if command in known else EPILOGUE,
+        group_commands=groups["This program"],
         version=version_line,
         version_flags=() if command in known else "--version",
         default_parameter=Parameter(negative=(), show_default=lambda value: value or None),
     )
-    for name, place in known.items():
-        app.command(f"catalog_agent.cli.{place}", name=name)
+    for name, (place, group) in known.items():
+        app.command(place, name=name, group=group)
     if command not in known:
         app.resolved_commands()  # the help shows their docstrings
     return app
@@ -92,9 +116,7 @@ def build_app(command: str = "") -> App:
 
 def version_line() -> str:
     """Return the name and version of this program."""
-    from importlib.metadata import version  # noqa: PLC0415 - slow import
-
-    return f"catalog (quorumkit) {version('quorumkit')}"
+    return f"catalog (quorumkit) {version('quorumkit-agent')}"
 
 
 def _call(command: Callable[..., Any], bound: inspect.BoundArguments) -> int:
@@ -106,7 +128,7 @@ def _call(command: Callable[..., Any], bound: inspect.BoundArguments) -> int:
         error = first_error(problem)
         if isinstance(error, Failure | BrokenPipeError):
             raise error from None
-        if not isinstance(error, CatalogError | OSError | ValueError | TypeError | ImportError):
+        if not isinstance(error, CatalogError | OSError | ValueError | TypeError):
             raise
         text = sentence(error)
         can_be_stale = "stale" in bound.signature.parameters and "stale" not in bound.arguments

@@ -6,17 +6,14 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
 from catalog.config.tls import role_name
 from catalog_agent.cli.output import say
 from quorumkit.durable_files import write_durably
-from quorumkit.extras import from_extra
-
-with from_extra("encryption"):
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
 
 CLOCK_SKEW = timedelta(hours=1)
 """A certificate is valid from this long before its creation, for machines with slow clocks."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import tomllib
 from collections.abc import Mapping
 from difflib import get_close_matches
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, get_args
 
@@ -25,12 +24,10 @@ from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.features.gossip_services import BYTES_DEFAULT, gossip_services
 from catalog.features.local import SYNC_SECONDS, local
-from catalog.features.services.checks import Check, GrpcCheck, HttpCheck, Status
+from catalog.features.services.checks import Check, Status
 from catalog.features.services.values import Service, ServiceAddress, Weights
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.http import HTTP_MODULES
 from catalog_agent.http.settings import HttpSettings
-from quorumkit.addresses import is_srv_name
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 CHECKS: Final = {kind.KIND: kind for kind in get_args(Check)}
@@ -145,22 +142,6 @@ class Settings:
                 maintenance=self.maintenance,
             ),
             gossip_services(bytes_max=self.gossip_services_bytes_max),
-        )
-
-    def missing_extras(self) -> list[str]:
-        """Return the extras of quorumkit that these settings need, and that are not installed."""
-        config = self.config
-        checks = {type(check) for service in self.services for check in service.checks}
-        has_srv_name = any(map(is_srv_name, (*config.join, *config.retry_join_wan)))
-        needs = [
-            ("checks", ["httpx"], HttpCheck in checks),
-            ("checks", ["httpx", "h2"], GrpcCheck in checks),
-            ("dns", ["dns"], self.dns or has_srv_name),
-            ("encryption", ["cryptography"], config.encrypt or config.encrypt_wan),
-            ("http", HTTP_MODULES, self.http or self.https),
-        ]
-        return sorted(
-            {extra for extra, modules, used in needs if used and not all(map(find_spec, modules))}
         )
 
     def fixed(self, other: Settings) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import trio
 from attrs import Factory, define
@@ -20,12 +20,10 @@ from catalog.cluster.requests import Info
 from catalog.errors import AccessDisabled
 from catalog.extend import Refusal
 from catalog_agent.cli.connection import LOCAL, Local
+from catalog_agent.cli.consul import Consul, Item, open_consul
 from catalog_agent.cli.output import Table
 from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
 from quorumkit.errors import first_error
-
-if TYPE_CHECKING:
-    from catalog_agent.cli.consul import Consul, Item
 
 PROGRESS_SECONDS: Final = 2.0
 
@@ -54,10 +52,6 @@ async def import_consul(
         consul_key: Its private key, as PEM.
 
     """
-    try:
-        from catalog_agent.cli.consul import open_consul  # noqa: PLC0415 - extras
-    except ModuleNotFoundError as error:
-        raise Failure(f"it needs {error.name}: pip install 'quorumkit[agent]'") from None
     opening = open_consul(source, consul_token_file, consul_ca, consul_cert, consul_key)
     async with opening as consul, via.connect() as client:
         copy = Copy(client, consul, dry_run=dry_run)

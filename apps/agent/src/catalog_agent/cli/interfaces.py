@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from functools import partial
-from importlib import import_module
 
 import trio
 
@@ -14,35 +13,16 @@ from catalog.config.access import AccessConfig
 from catalog.config.open_ports import if_reachable
 from catalog.errors import StartError
 from catalog_agent.cli.config_file import Settings
+from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.token import for_dns
 from catalog_agent.exit_status import NO_START, Failure, sentence
-from catalog_agent.http import HTTP_MODULES
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
+from catalog_agent.http.server import serve_http
 from quorumkit.addresses import format_address
 from quorumkit.certificates import Certificates
 
 log = logging.getLogger("catalog")
-
-
-def import_interfaces(settings: Settings) -> None:
-    """Import the enabled interfaces before the agent starts, because importing blocks.
-
-    Raises:
-        Failure: a required extra is not installed.
-
-    """
-    try:
-        if settings.http or settings.https:
-            import_module("catalog_agent.http.server")
-            import_module("catalog_agent.http.app")
-        if settings.dns:
-            import_module("catalog_agent.dns.server")
-    except ModuleNotFoundError as error:
-        extra = "http" if error.name in HTTP_MODULES else "dns"
-        raise Failure(
-            f"--{extra} needs {error.name}, which is not installed: "
-            f"pip install 'quorumkit[{extra}]'",
-            NO_START,
-        ) from None
 
 
 def interface_warnings(settings: Settings) -> Iterator[str]:
@@ -81,10 +61,6 @@ async def _start_http(
     dns_address: tuple[str, int] | None,
     nursery: trio.Nursery,
 ) -> None:
-    from catalog_agent.http.app import build_app  # noqa: PLC0415 - an extra
-    from catalog_agent.http.endpoint import Site  # noqa: PLC0415 - as above
-    from catalog_agent.http.server import serve_http  # noqa: PLC0415 - as above
-
     config, http = settings.config, settings.http_settings
     site = Site(
         agent,
@@ -108,8 +84,6 @@ async def _start_http(
 async def _start_dns(
     agent: catalog.Agent, bind: str, settings: Settings, nursery: trio.Nursery
 ) -> tuple[str, int]:
-    from catalog_agent.dns.server import serve_dns  # noqa: PLC0415 - an extra
-
     serve = partial(
         serve_dns, datacenter=settings.config.datacenter, settings=settings.dns_settings
     )

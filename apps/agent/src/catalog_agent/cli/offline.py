@@ -10,14 +10,17 @@ from typing import Literal
 from cyclopts import App
 
 from catalog.config.tls import ROLE_NAME
+from catalog_agent.cli import certificates
 from catalog_agent.cli.app import build_app, version_line
+from catalog_agent.cli.config_file import load_settings
 from catalog_agent.cli.output import say
 from catalog_agent.cli.parameters import Count, Names, Seconds, at_most_one
+from catalog_agent.demo.run import Options, run
 from catalog_agent.exit_status import USAGE, Failure
 
 AUTHORITY_DAYS, CERTIFICATE_DAYS = 3650, 365
 
-tls = App(name="tls", help="Create certificates (extra: encryption).")
+tls = App(name="tls", help="Create certificates.")
 
 
 def demo(
@@ -55,8 +58,6 @@ def demo(
         json: Print nothing but one summary object at the end.
 
     """
-    from catalog_agent.demo.run import Options, run  # noqa: PLC0415 - slow import
-
     at_most_one(partition=partition, datacenters=datacenters > 1)
     return run(
         Options(
@@ -97,8 +98,6 @@ def create(
         host: A host name or IP address for HTTPS clients, besides localhost; it may be repeated.
 
     """
-    from catalog_agent.cli import certificates  # noqa: PLC0415 - an extra
-
     if (role == "ca") == bool(names):
         raise Failure("ca takes no NAME, and the other roles need one", USAGE)
     for name in (*names, *host):
@@ -126,15 +125,8 @@ def keygen() -> None:
 
 
 def validate(file: Path, /) -> None:
-    """Check a configuration file, its certificate, and that the extras it needs are installed."""
-    from catalog_agent.cli.config_file import load_settings  # noqa: PLC0415 - slow import
-
+    """Check a configuration file and its certificate."""
     settings = load_settings(file)
-    if extras := settings.missing_extras():
-        raise Failure(
-            f"{file} needs extras that are not installed: "
-            f"pip install 'quorumkit[{','.join(extras)}]'"
-        )
     config = settings.config
     files = [one for one in (config.tls_ca, config.tls_cert, config.tls_key) if one is not None]
     absent = [str(one) for one in files if not one.exists()]

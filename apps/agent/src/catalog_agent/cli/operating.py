@@ -15,6 +15,7 @@ import catalog
 from catalog.cluster.operator import GetAutopilotConfig, Peers, RemovePeer, TransferLeadership
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 from catalog.cluster.settings import SetAutopilotConfig
+from catalog_agent.cli.config_file import change_rules
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.health import health
 from catalog_agent.cli.output import Table, say, yes_or_no
@@ -76,8 +77,6 @@ async def autopilot(*changes: str, via: Anywhere = ANYWHERE) -> None:
         changes: Settings of [autopilot], such as stable_seconds=30.
 
     """
-    from catalog_agent.cli.config_file import change_rules  # noqa: PLC0415 - slow import
-
     async with via.connect() as client:
         found = await client.ask(GetAutopilotConfig())
         rules = found.config

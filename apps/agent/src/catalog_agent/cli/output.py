@@ -11,6 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from attrs import frozen
+from rich.console import Console
+from rich.text import Text
 
 GAP = "  "
 STYLES: Mapping[str, str] = {
@@ -82,9 +84,6 @@ def say_coloured(lines: Iterable[str]) -> None:
         for line in [first, *rest]:
             say(line)
         return
-    from rich.console import Console  # noqa: PLC0415 - slow import
-    from rich.text import Text  # noqa: PLC0415
-
     console = Console(highlight=False, soft_wrap=True)
     console.print(Text(first, style="bold"))
     for line in rest:

@@ -11,6 +11,7 @@ import catalog
 from catalog.features.local.requests import LocalChecks
 from catalog.features.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
 from catalog.features.services.values import Service
+from catalog_agent.cli.config_file import load_services
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Address, Index, Names, Pairs, Seconds, at_most_one
@@ -65,8 +66,6 @@ async def register(
         interval: The time between two checks.
 
     """
-    from catalog_agent.cli.config_file import load_services  # noqa: PLC0415 - slow import
-
     at_most_one(ttl=ttl, http=http, tcp=tcp)
     if bool(name) == bool(file):
         raise Failure("give a name, or --file with the whole definition", USAGE)

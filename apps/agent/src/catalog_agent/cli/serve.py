@@ -16,7 +16,7 @@ import catalog
 from catalog.config import DEFAULT_AGENT, JOIN_SECONDS
 from catalog_agent.cli.app import version_line
 from catalog_agent.cli.config_file import Settings, load_settings
-from catalog_agent.cli.interfaces import import_interfaces, start_interfaces
+from catalog_agent.cli.interfaces import start_interfaces
 from catalog_agent.cli.logs import start_logging
 from catalog_agent.cli.memory import keep_trimming, tune_collector
 from catalog_agent.cli.parameters import (
@@ -37,7 +37,6 @@ from catalog_agent.exit_status import (
     Failure,
     sentence,
 )
-from catalog_agent.http import has_http
 from catalog_agent.registry import open_agent
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
@@ -75,9 +74,9 @@ class Flags:
         bind_wan: The address for servers of other data centres, TCP and UDP.
         advertise_wan: Where other data centres reach this server, if not at --bind-wan.
         retry_join_wan: The WAN address of a server in another data centre; it may be repeated.
-        http: Serve Consul's HTTP API here, usually 127.0.0.1:8500, or unix://PATH (extra: http).
+        http: Serve Consul's HTTP API here, usually 127.0.0.1:8500, or unix://PATH.
         ui: Serve the web page at /ui/ of --http, which is the default with --dev.
-        dns: Serve DNS here (UDP and TCP), usually 127.0.0.1:8600 (extra: dns).
+        dns: Serve DNS here (UDP and TCP), usually 127.0.0.1:8600.
         dns_recursor: A resolver for other domains; it may be repeated. Default: they are refused.
         log_json: Log one JSON object per line.
         log_level: The least important messages to log.
@@ -131,9 +130,8 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     settings = configure(flags, config)
     start_logging(settings.log_level, as_json=settings.log_json)
     log.info("%s starts %s", version_line(), _summary(settings.config))
-    import_interfaces(settings)
     if flags.dev and not settings.ui:
-        log.info("for the web page, add --http HOST:PORT (extra: http)")
+        log.info("for the web page, add --http HOST:PORT")
     tune_collector()
     run = Run(settings, config)
     try:
@@ -258,7 +256,7 @@ def configure(flags: Flags, file: Path | None = None) -> Settings:
 
 def _dev_http(flags: Flags) -> str | None:
     """Return Consul's usual HTTP address for a plain `--dev`, if it can be used."""
-    if not flags.dev or flags.bind != DEFAULT_AGENT or not has_http():
+    if not flags.dev or flags.bind != DEFAULT_AGENT:
         return None
     try:
         socket.create_server(parse_address(DEV_HTTP)).close()

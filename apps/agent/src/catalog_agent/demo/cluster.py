@@ -14,7 +14,6 @@ from catalog_agent.demo.processes import Child, ChildDied, Supervisor
 from catalog_agent.demo.scene import Scene, ServerState
 from catalog_agent.demo.site import Site, free_address
 from catalog_agent.exit_status import NO_START
-from catalog_agent.http import has_http
 from quorumkit.errors import first_error
 
 LOOK_SECONDS = 0.2
@@ -100,7 +99,7 @@ class Cluster:
 
     def launch(self, agent: AgentProcess) -> None:
         """Start or restart the process of an agent."""
-        agent.child = self.supervisor.start(agent.name, "catalog", *agent.arguments)
+        agent.child = self.supervisor.start(agent.name, "catalog_agent", *agent.arguments)
         if agent.name in self.servers:
             self.scene.servers[agent.name] = ServerState(agent.name, agent.address)
 
@@ -138,7 +137,7 @@ class Cluster:
         """Show the address of a follower's web page, which outlives the leader."""
         follower = next(one for one in self.servers.values() if one is not self.leader())
         self.scene.agent, http = follower.address, follower.http
-        self.scene.page = f"http://{http}/ui/" if http else "pip install 'quorumkit[http]'"
+        self.scene.page = f"http://{http}/ui/"
         self.scene.tell(f"web page: {self.scene.page}")
 
     async def wait_edge(self) -> None:
@@ -192,8 +191,8 @@ class Cluster:
             if server:
                 arguments += ["--server", "--bootstrap-expect", str(self.size)]
                 arguments += ["--data-dir", str(self.supervisor.directory / name)]
-                http = free_address() if has_http() else ""
-                arguments += ["--http", http, "--ui"] if http else []
+                http = free_address()
+                arguments += ["--http", http, "--ui"]
                 self.servers[name] = AgentProcess(name, address, tuple(arguments), http=http)
             else:
                 self.edge = AgentProcess(name, address, tuple(arguments))

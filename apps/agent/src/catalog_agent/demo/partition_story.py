@@ -73,7 +73,7 @@ class PartitionStory:
                 bind = addresses[name] = free_address()
                 public = await relay.publish(side, bind, callers=other)
                 self.supervisor.start(
-                    *(name, "catalog", "agent", "--serverless", f"--name={name}", *joins[:1]),
+                    *(name, "catalog_agent", "agent", "--serverless", f"--name={name}", *joins[:1]),
                     *(f"--cluster={cluster}", f"--bind={bind}", f"--advertise={public}"),
                 )
                 joins.append(f"--join={public}")

@@ -6,7 +6,6 @@ stopped and all files are removed before the result is printed.
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import signal
 import sys
@@ -52,11 +51,9 @@ def run(options: Options) -> int:
     """Run the demo; return the exit status.
 
     Raises:
-        Failure: a package is missing or the directory cannot be used; nothing was started.
+        Failure: the directory cannot be used; nothing was started.
 
     """
-    if not options.partition and importlib.util.find_spec("httpx") is None:
-        raise Failure("its HTTP checks need httpx: pip install 'quorumkit[checks]'")
     return trio.run(_main, options)
 
 

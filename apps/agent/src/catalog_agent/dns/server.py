@@ -15,25 +15,20 @@ import time
 from random import Random
 from typing import Final
 
+import dns.asyncquery
+import dns.exception
+import dns.flags
+import dns.message
+import dns.name
 import trio
 from attrs import evolve, frozen
-
-from quorumkit.extras import from_extra
-
-with from_extra("dns"):
-    import dns.asyncquery
-    import dns.exception
-    import dns.flags
-    import dns.message
-    import dns.name
-    from dns.rcode import Rcode
-    from dns.rdatatype import RdataType
-
-from catalog.extend import take_turn
+from dns.rcode import Rcode
+from dns.rdatatype import RdataType
 
 from catalog import Catalog
 from catalog.config.addresses import parse_address
 from catalog.errors import CatalogError, StartError, Unavailable
+from catalog.extend import take_turn
 from catalog.rpc.request import CALLER_ADDRESS
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import DatagramSocket, Query

@@ -1,7 +1,4 @@
-"""Settings of the DNS interface. Durations are in seconds.
-
-They can be read without the extra that the interface itself needs.
-"""
+"""Settings of the DNS interface. Durations are in seconds."""
 
 from __future__ import annotations
 

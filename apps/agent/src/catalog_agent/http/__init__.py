@@ -29,13 +29,3 @@ The other modules are the handlers, named after the parts of the API: kv, sessio
 `agent_admin` has those of `agent/` that are about the cluster, and `disabled` the features that do
 not exist here.
 """
-
-from importlib.util import find_spec
-
-HTTP_MODULES = ("httptools", "msgspec")
-"""The modules of the extra `http`."""
-
-
-def has_http() -> bool:
-    """Return whether the extra for the HTTP interface is installed."""
-    return all(map(find_spec, HTTP_MODULES))

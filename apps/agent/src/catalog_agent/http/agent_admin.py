@@ -197,10 +197,7 @@ async def version(call: Call) -> Response:
 async def metrics(call: Call) -> Response:
     """Return a few gauges as JSON, or all metrics in the format of Prometheus."""
     if call.text("format") == "prometheus":
-        try:
-            return Response((await call.ask(Metrics())).encode(), media_type=PROMETHEUS)
-        except ValueError as error:  # the extra is not installed: Consul's response when disabled
-            return Response(headers={b"x-consul-reason": str(error).encode()})
+        return Response((await call.ask(Metrics())).encode(), media_type=PROMETHEUS)
     info = (await call.ask(InspectAgent())).info
     numbers = {
         "members": info.members,

@@ -14,10 +14,10 @@ from urllib.parse import parse_qs
 
 import trio
 from attrs import evolve
-from catalog.extend import take_turn
 
 from catalog import Catalog
 from catalog.errors import CatalogError
+from catalog.extend import take_turn
 from catalog_agent.http import (
     acl_policies,
     acl_tokens,
@@ -28,8 +28,6 @@ from catalog_agent.http import (
     disabled,
     event,
     health,
-    host,
-    intentions,
     keyring,
     kv,
     monitor,
@@ -105,7 +103,6 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "agent/health/service/id/{service:path}": {"GET": agent.health_by_id},
     "agent/health/service/name/{service:path}": {"GET": agent.health_by_name},
     "agent/metrics": {"GET": agent_admin.metrics},
-    "agent/host": {"GET": host.host},
     "agent/version": {"GET": agent_admin.version},
     "agent/monitor": {"GET": monitor.monitor},
     "agent/join/{address:path}": {"PUT": agent_admin.join},
@@ -177,19 +174,6 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "acl/replication": {"GET": acl_tokens.replication},
     "acl/{rest:path}": dict.fromkeys(("GET", "PUT", "POST", "DELETE"), acl_tokens.login),
     "agent/token/{kind}": {"PUT": acl_tokens.set_agent_token},
-    "connect/intentions": {"GET": intentions.listing, "POST": intentions.create},
-    "connect/intentions/exact": {
-        "GET": intentions.get,
-        "PUT": intentions.put,
-        "DELETE": intentions.delete,
-    },
-    "connect/intentions/match": {"GET": intentions.match},
-    "connect/intentions/check": {"GET": intentions.check},
-    "connect/intentions/{id}": {
-        "GET": intentions.get_by_id,
-        "PUT": intentions.put_by_id,
-        "DELETE": intentions.delete_by_id,
-    },
     "internal/acl/authorize": {"POST": acl_tokens.authorize},
     # Additions to Consul's API.
     "overview": {"GET": monitoring.overview},

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+import httptools
 from attrs import define, field
 
 from catalog_agent.http.errors import HttpError
-from quorumkit.extras import from_extra
-
-with from_extra("http"):
-    import httptools
 
 HEADER_BYTES_MAX: Final = 32 * 1024
 """Size of a request line with its headers: room for a long filter."""

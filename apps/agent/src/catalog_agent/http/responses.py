@@ -7,15 +7,12 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mutabl
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
+import msgspec
 import trio
 from attrs import Factory, define, field
+
 from catalog.extend import take_turn
-
 from catalog_agent.http.errors import HttpError
-from quorumkit.extras import from_extra
-
-with from_extra("http"):
-    import msgspec
 
 Scope: TypeAlias = MutableMapping[str, Any]
 Message: TypeAlias = MutableMapping[str, Any]

@@ -1,4 +1,4 @@
-"""Settings of the HTTP interface. They can be read without the extra that the interface needs."""
+"""Settings of the HTTP interface."""
 
 from __future__ import annotations
 

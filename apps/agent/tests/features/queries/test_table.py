@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -15,8 +14,6 @@ from catalog.features.services.commands import RegisterCheck, RegisterNode, Regi
 from catalog.features.services.queries import Lookup
 from catalog.features.services.values import CheckState, Node, Service
 from catalog.store.command import Applied, Command, Refusal
-from catalog.store.write import encode
-from catalog_agent import patterns
 from catalog_agent.features.queries.requests import ExecuteQuery, ExplainQuery, Queries, RunQuery
 from catalog_agent.features.queries.table import DeleteQuery, SetQuery
 from catalog_agent.features.queries.values import PreparedQuery, QueryService, Template
@@ -159,22 +156,6 @@ def test_a_template_may_take_a_name_apart(full: Registry, write: Write) -> None:
 
     assert nodes(full, "green-of-web") == ["n1"]
     assert nodes(full, "nothing-like-it") == []
-
-
-def test_a_server_without_the_extra_stores_a_pattern_like_the_others(
-    full: Registry, write: Write, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It applies the entry and restores the snapshot. Only the query fails, and names the extra."""
-    entry = encode(query("", id="t", template=Template(regexp="^(.+)$")))
-    without = full.copy()
-    write(full, entry)
-    monkeypatch.setitem(sys.modules, "re2", None)
-    patterns._engine.cache_clear()
-    write(without, entry)
-
-    assert full.to_bytes() == without.to_bytes() == without.copy().to_bytes()
-    with pytest.raises(patterns.PatternsUnavailable, match=r"pip install 'quorumkit\[patterns]'"):
-        nodes(without, "web")
 
 
 def test_a_template_that_yields_an_invalid_name_has_no_result(full: Registry, write: Write) -> None:

@@ -10,14 +10,14 @@ from uuid import UUID
 
 import trio
 from attrs import Factory, define
-from catalog.extend import Part, answers
 
 import rumor
 from catalog import Busy, ProtocolError, Unavailable
+from catalog.extend import Part, answers
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.values import Service
 from catalog_agent.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
-from catalog_agent.patterns import Pattern, PatternsUnavailable
+from catalog_agent.patterns import Pattern
 from rumor.core.messages import UserEvent
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ class UserEvents(Part):
         try:
             event = Event.from_payload(received.name, received.payload, received.clock)
             is_addressed = self._is_addressed(event)
-        except (ProtocolError, PatternsUnavailable) as error:
+        except ProtocolError as error:
             log.warning("a user event of %r is left out: %s", received.origin, error)
             return
         if is_addressed:

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve, field, frozen
 from attrs.validators import instance_of
-from catalog.extend import READ, WRITE, Need, Refusal
 
 from catalog import Command, Refuse, Table
+from catalog.extend import READ, WRITE, Need, Refusal
 from catalog.features.services.checks import Status, worst
 from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance
@@ -23,7 +23,7 @@ from catalog.features.sessions.table import SESSION_TABLE, require_session
 from catalog.features.sessions.values import Session
 from catalog.limits import check_name
 from catalog_agent.features.queries.values import PreparedQuery, QueryService
-from catalog_agent.patterns import Pattern, PatternsUnavailable
+from catalog_agent.patterns import Pattern
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -66,8 +66,6 @@ def resolve(db: Store, name: str) -> PreparedQuery | None:
         return query
     try:
         return _filled_in(query, name)
-    except PatternsUnavailable:
-        raise
     except ValueError:
         return None  # with this name the template gives an invalid service, tag or node
 

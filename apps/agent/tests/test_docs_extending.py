@@ -12,7 +12,7 @@ import pytest
 
 pytestmark = pytest.mark.long
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 CODE = re.findall(r"```python\n(.*?)```", (ROOT / "docs/extending.md").read_text(), re.DOTALL)
 
 PROGRAM = """
@@ -63,17 +63,19 @@ def edits() -> list[tuple[str, str, str]]:
         ("features/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
         ("features/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
         ("features/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
-        ("interfaces/http/status.py", "async def leader(", f"{endpoint}\n\n"),
-        ("interfaces/http/app.py", '    "status/leader"', route),
-        ("interfaces/cli/queries.py", "async def members(", f"{command}\n\n"),
-        ("interfaces/cli/app.py", '"members", "nodes"', '"leader", '),
+        ("../catalog_agent/http/status.py", "async def leader(", f"{endpoint}\n\n"),
+        ("../catalog_agent/http/app.py", '    "status/leader"', route),
+        ("../catalog_agent/cli/queries.py", "async def members(", f"{command}\n\n"),
+        ("../catalog_agent/cli/app.py", '"members", "info"', '"leader", '),
     ]
 
 
 def test_each_addition_works_as_described(tmp_path):
     """All additions of the page work together, in one copy of the packages."""
     source = tmp_path / "src"
-    shutil.copytree(ROOT / "src", source, ignore=shutil.ignore_patterns("__pycache__"))
+    ignore = shutil.ignore_patterns("__pycache__")
+    for folder in ("src", "apps/agent/src"):
+        shutil.copytree(ROOT / folder, source, ignore=ignore, dirs_exist_ok=True)
     for name, place, code in edits():
         file = source / "catalog" / name
         text = file.read_text()

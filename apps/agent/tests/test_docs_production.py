@@ -9,16 +9,20 @@ from __future__ import annotations
 import re
 import runpy
 import shutil
+import sys
 
 import dns.message
 import dns.query
 import httpx
 import pytest
+import trio
 
+from catalog import Service
 from tests.test_runbooks import ROOT, Deployment, deployment
 
 __all__ = ["deployment"]
 
+AGENT = ROOT / "apps" / "agent"
 HOSTS = {"s1": 1, "s2": 2, "s3": 3, "s4": 4, "c1": 11}
 EACH = "# on each agent, with its name in $NAME"
 TOKEN = "if [ -e management.token ]; then export CATALOG_TOKEN_FILE=management.token; fi"
@@ -34,7 +38,7 @@ reconnect_interval = 0.5
 
 def runbooks(page: str) -> dict[str, list[str]]:
     """Return the shell blocks of each section that has some."""
-    parts = re.split(r"(?m)^##+ (.*)$", (ROOT / "docs" / page).read_text())
+    parts = re.split(r"(?m)^##+ (.*)$", (AGENT / "docs" / page).read_text())
     found = (re.findall(r"(?ms)^```sh\n(.*?)^```", text) for text in parts[2::2])
     return {title: blocks for title, blocks in zip(parts[1::2], found, strict=True) if blocks}
 
@@ -56,7 +60,7 @@ def configure(deployment: Deployment, key_file: str) -> None:
     """Write the files of all agents from those in `deploy/`."""
     directory = deployment.home / "etc"
     for name, host in HOSTS.items():
-        example = ROOT / "deploy" / ("catalog-client.toml" if name == "c1" else "catalog.toml")
+        example = AGENT / "deploy" / ("catalog-client.toml" if name == "c1" else "catalog.toml")
         text = example.read_text().replace("s1", name).replace("127.0.0.1", f"10.0.0.{host}")
         text = text.replace('bind = "10.0.0.1:', f'bind = "10.0.0.{host}:')
         text = text.replace("GOSSIP-KEY", (directory / key_file).read_text().strip())
@@ -105,13 +109,23 @@ def test_an_operator_follows_the_production_page(deployment):
 
 def test_the_page_shows_the_files_that_are_tested():
     """Operators copy from either place."""
-    for path in (ROOT / "deploy").glob("catalog*.toml"):
-        assert path.read_text() in (ROOT / "docs" / "production.md").read_text()
+    for path in (AGENT / "deploy").glob("catalog*.toml"):
+        assert path.read_text() in (AGENT / "docs" / "production.md").read_text()
 
 
 def test_the_reference_has_all_settings_with_their_defaults():
-    """After changing a setting, run `python docs/settings.py`."""
-    fresh = runpy.run_path(str(ROOT / "docs" / "settings.py"))["page"]()
+    """After changing a setting, run `python apps/agent/docs/settings.py`."""
+    fresh = runpy.run_path(str(AGENT / "docs" / "settings.py"))["page"]()
     row = re.compile(r"(?m)^\| `\w+` \|.*?\|.*?\|")
-    assert row.findall(fresh) == row.findall((ROOT / "docs" / "settings.md").read_text())
+    assert row.findall(fresh) == row.findall((AGENT / "docs" / "settings.md").read_text())
     assert [] == re.findall(r"(?m)^.*\|  \|$", fresh), "these settings need a docstring"
+
+
+async def test_the_program_for_prepared_queries_runs(agents):
+    """It finds a local instance."""
+    agent = await agents.start("s1", server=True, bootstrap_expect=1)
+    await agent.register(Service("web", address="10.0.0.7"))
+    (code,) = re.findall(r"(?s)```python\n(.*?)```", (AGENT / "docs" / "queries.md").read_text())
+    line = [sys.executable, "-c", code.replace("127.0.0.1:8300", agent.address)]
+
+    assert b"dc1 ['10.0.0.7']" == (await trio.run_process(line, capture_stdout=True)).stdout.strip()
