@@ -133,7 +133,7 @@ def test_each_tool_is_a_subcommand(command, capsys):
 def test_the_installed_command_finds_a_module_in_the_working_directory(tmp_path):
     """Unlike `python -m`, an installed script does not have that directory on its path."""
     (tmp_path / "shop.py").write_text("from quorum.batteries import Counter as Shop")
-    line = [Path(sysconfig.get_path("scripts"), "quorum"), "serve", "shop:Shop"]
+    line = [str(Path(sysconfig.get_path("scripts"), "quorum")), "serve", "shop:Shop"]
 
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
 
