@@ -16,6 +16,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Protocol
@@ -158,14 +159,17 @@ class Scenario:
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
         names = vars(import_module("tests.quorum.core.conftest"))
-        names = names | vars(import_module(f"tests.quorum.core.test_{self.module}"))
+        module = f"tests.quorum.core.test_{self.module}"
+        if find_spec(module) is None:
+            module = f"tests.quorum.core.extensions.test_{self.module}"
+        names = names | vars(import_module(module))
 
         def call(name: str) -> Any:
             function = inspect.unwrap(names[name])
             return function(*map(call, inspect.signature(function).parameters))
 
         call(f"test_{self.test}")  # it passes while the rule is intact
-        by = f"tests/quorum/core/test_{self.module}.py::test_{self.test}"
+        by = f"{module.replace('.', '/')}.py::test_{self.test}"
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             try:
