@@ -23,7 +23,7 @@ import trio
 from hypothesis import HealthCheck, Phase, settings
 from trio.testing import MockClock
 
-from quorum.testing.scheduling import seeded
+from quorumkit.simulation.scheduling import seeded
 from tests.clocks import holding, without_pauses
 
 SEED_VARIABLE = "QUORUMKIT_SEED"

@@ -134,7 +134,7 @@ def test_all_modules_import(package):
                 raise
 
 
-def test_the_simulators_run(tmp_path):
+def test_the_simulators_run():
     """Short runs are enough, because they use no socket and no disk."""
 
     async def count(client):
@@ -143,7 +143,7 @@ def test_the_simulators_run(tmp_path):
     async def rest(_client):
         await trio.sleep(1)
 
-    quorum.testing.simulate(Counter, workload=count, seeds=[0], pages=tmp_path)
+    quorum.testing.simulate(Counter, workload=count, seeds=[0])
     rumor.testing.simulate(Presence, outcome=everybody_is_seen, seeds=[0], members=3)
     catalog.testing.simulate(workload=rest, seeds=[0], seconds=3)
 

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from quorum import Config, ConfigError, Members
 from quorum.settings import Settings, load_settings
-from quorum.testing.runner import SEED
+from quorumkit.simulation.seeds import SEED
 
 FILE = """
 name = "n1"

@@ -16,8 +16,7 @@ from attrs import define, frozen
 from quorum import Replicated
 from quorum.batteries import Counter, Dict, LeaseLost, Lock, Locks, Queue, Set, Value, hold
 from quorum.objects.commands import command_of, encode
-from quorum.testing import simulate
-from quorum.testing.client import Client
+from quorum.testing import Client, simulate
 from tests.simulation.raft.world import run
 
 

@@ -7,7 +7,6 @@ import json
 import random
 import re
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import trio
@@ -18,9 +17,6 @@ from quorum.batteries import LeaseLost, hold
 from quorum.batteries import Lock as Lease
 from quorum.testing import SimulationFailed, simulate
 from quorum.testing.determinism import CAUSES
-from tests.simulation.raft.world import Faults
-
-CRASHES = Faults(timed=("crash",), interval=0.5)
 
 
 class Counter(CommandMachine):
@@ -49,12 +45,6 @@ async def count(client):
     assert after > before
 
 
-@pytest.fixture(autouse=True)
-def aside(monkeypatch, tmp_path):
-    """Write failing runs to a temporary directory."""
-    monkeypatch.chdir(tmp_path)
-
-
 def found_in(machine, workload=count, **options):
     """Return the failure that `simulate` reports."""
     with pytest.raises(SimulationFailed) as caught:
@@ -66,10 +56,9 @@ def test_a_sound_machine_passes_and_much_was_tried():
     """The report tells what happened, so that an empty run shows."""
     report = simulate(Counter, workload=count, seeds=range(6))
 
-    assert report.seeds == 6
-    assert report.operations["workloads finished"] > 60
-    assert report.faults["crash"]
-    assert report.events["snapshot in force"]
+    assert report["runs"] == 6
+    assert min(report["completed"], report["commands"]) > 60
+    assert all(report[each] for each in ("interrupted", "crashes", "partitions", "restores"))
 
 
 def test_a_machine_that_forgets_a_command_at_restore_is_found():
@@ -79,7 +68,7 @@ def test_a_machine_that_forgets_a_command_at_restore_is_found():
         def restore(self, snapshot):
             self.total = max(0, int(snapshot) - 1)
 
-    assert "State Machine Safety" in found_in(Forgetful, faults=CRASHES)
+    assert "State Machine Safety" in found_in(Forgetful)
 
 
 def test_a_machine_with_its_own_randomness_is_found():
@@ -253,7 +242,8 @@ def test_a_command_that_fails_unexpectedly_is_found():
             await client.propose(b"x")
 
     assert "CommandFailed" in found_in(Counter, wrong)
-    simulate(Counter, workload=expected, seeds=range(2))
+    with pytest.warns(UserWarning, match="no command succeeded.*not a number"):
+        simulate(Counter, workload=expected, seeds=range(2))
 
 
 @pytest.mark.long
@@ -270,33 +260,30 @@ def test_clients_live_in_virtual_time():
             nursery.start_soon(client.propose, b"2")
             nursery.start_soon(client.propose, b"3")
 
-    report = simulate(Counter, workload=patient, seeds=range(2))
-
-    assert report.simulated > 1
+    assert simulate(Counter, workload=patient, seeds=range(2))["completed"] > 10
 
 
 @pytest.mark.long
-def test_a_failing_run_says_how_to_see_it_and_how_to_repeat_it(monkeypatch, tmp_path):
-    """Its page is written, and the variable that it names repeats the seed, and it alone."""
+def test_a_failing_run_says_what_happened_and_how_to_repeat_it(monkeypatch):
+    """The error lists the faults, and the variable that it names repeats that seed alone."""
 
     class Forgetful(Counter):
         def restore(self, snapshot):
             self.total = 0
 
-    said = found_in(Forgetful, pages=tmp_path / "pages")
-    seed, page, again = re.search(
-        r"seed (\d+): .*watch it: (\S+)\n.*repeat it: (.*)", said, re.DOTALL
-    ).groups()
+    said = found_in(Forgetful)
+    seed, again = re.search(r"seed (\d+): .*repeat it: (.*)", said, re.DOTALL).groups()
 
-    assert f"seed {seed}: State Machine Safety" in Path(page).read_text()
-    assert again.startswith(f"SIMULATE_SEED={seed} python -m pytest 'tests/simulation/")
+    assert re.search(r"State Machine Safety: n\d differs .* once it has restored a snapshot", said)
+    assert re.search(r"\d s  (n\d crashes|all .* are cut)\n", said)
+    assert again.startswith(f"SIMULATE_SEED={seed} python -m pytest tests/simulation/")
     monkeypatch.setenv("SIMULATE_SEED", seed)
-    assert said == found_in(Forgetful, seeds=[], pages=tmp_path / "pages")
+    assert said == found_in(Forgetful, seeds=[])
 
 
 @pytest.mark.long
 def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
-    """The written trace may show another run, or be missing."""
+    """The command that should repeat it may not fail."""
 
     async def raising(client):
         await trio.sleep(random.random())
@@ -377,7 +364,7 @@ def test_a_store_that_is_used_well_is_linearizable():
 @pytest.mark.long
 def test_a_put_that_happens_twice_is_found():
     """A retry after an indeterminate error overwrites another client's put."""
-    said = found_in(Store, storing(insist), seeds=range(58, 160), clients=6)
+    said = found_in(Store, storing(insist), seeds=range(100), clients=6)
 
     assert "Linearizability: no order of the calls explains the last of these" in said
     assert re.search(r"c\d got \d+$", said, re.MULTILINE)
@@ -455,7 +442,7 @@ async def hold_for_long(client):
 @pytest.mark.long
 def test_a_run_can_be_long_enough_for_a_lease_to_expire():
     """By default it is not, and a warning says so."""
-    with pytest.warns(UserWarning, match=r"the shortest run lasted for \d+\.\d s"):
+    with pytest.warns(UserWarning, match="the faults of a run last for only 10 s"):
         simulate(ShortLease, workload=hold_briefly, seeds=range(2))
     assert "nobody has the lease" in found_in(ShortLease, hold_for_long, seconds=30.0)
 
@@ -471,8 +458,8 @@ def test_an_object_with_commands_is_tried_by_the_code_that_uses_it():
     """`client.replica` is what `open_replica` gives, in a world that breaks."""
     report = simulate(Tickets, workload=buy, seeds=range(5))
 
-    assert report.operations["workloads finished"] > 20
-    assert report.faults["crash"]
+    assert report["completed"] > 20
+    assert report["crashes"]
 
 
 @pytest.mark.long
@@ -493,16 +480,6 @@ async def buy_any(client):
     await client.replica.do(Tickets.sell, client.name)
 
 
-@pytest.mark.long
-def test_progress_is_not_required_without_an_electable_server():
-    """In this seed the newest log belongs to a non-voter."""
-
-    async def one(client):
-        await client.propose(b"1")
-
-    simulate(Counter, workload=one, seeds=[1182], nodes=5)
-
-
 async def work_alone(client):
     """The battery's own code, which renews a lease and gives up in time, is what is tried."""
     with suppress(LeaseLost):
@@ -520,8 +497,7 @@ async def work_alone(client):
 @pytest.mark.long
 def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
     """Another client acquires the lock while the holder is partitioned."""
-    faults = Faults(timed=("partition", "leader cut off", "pause"))
-    simulate(Lease, workload=work_alone, faults=faults, seconds=6.0, seeds=range(5))
+    simulate(Lease, workload=work_alone, seconds=6.0, seeds=range(5))
 
     monkeypatch.setattr("quorum.batteries.lock.TRUSTED", 5.0)
-    assert "two at a time" in found_in(Lease, work_alone, faults=faults, seconds=6.0)
+    assert "two at a time" in found_in(Lease, work_alone, seconds=6.0)

@@ -48,9 +48,9 @@ def test_an_application_that_forgets_an_event_is_found():
             if isinstance(event, Suspected):
                 self.online.discard(event.member.name)
 
-    with pytest.raises(SimulationFailed, match=r"AssertionError: m\d sees ") as one:
+    with pytest.raises(SimulationFailed, match=r"Outcome: AssertionError .*: m\d sees ") as one:
         simulate(Forgetful, outcome=everybody_is_seen)
-    assert " s  all is calm, " in str(one.value)
+    assert " s  all faults have ended" in str(one.value)
     assert "repeat it: SIMULATE_SEED=" in str(one.value)
     with pytest.raises(SimulationFailed) as two:
         simulate(Forgetful, outcome=everybody_is_seen)
@@ -66,7 +66,7 @@ def test_an_application_that_raises_is_found():
                 case Failed():
                     raise LookupError("who was that?")
 
-    with pytest.raises(SimulationFailed, match="LookupError: who was that"):
+    with pytest.raises(SimulationFailed, match=r"LookupError in hear, .*: who was that"):
         simulate(Broken, outcome=everybody_is_seen)
 
 

@@ -13,6 +13,6 @@
 
 from catalog.testing.cluster import Cluster, open_cluster
 from catalog.testing.simulation import simulate
-from quorum.testing import SimulationFailed
+from quorumkit.simulation.seeds import SimulationFailed
 
 __all__ = ["Cluster", "SimulationFailed", "open_cluster", "simulate"]

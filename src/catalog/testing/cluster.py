@@ -32,9 +32,9 @@ from catalog.node.feature import Feature
 from catalog.node.running import RunningNode
 from catalog.node.server import RunningServer
 from catalog.testing.network import Network, Transports
-from quorum.testing.scheduling import without_threads
 from quorumkit.addresses import Address, format_address
 from quorumkit.nursery import background_tasks
+from quorumkit.simulation.scheduling import without_threads
 
 LOOK_SECONDS: Final = 0.1
 """The interval at which the replicas are compared, and at which `Cluster` polls."""

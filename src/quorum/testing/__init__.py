@@ -1,6 +1,6 @@
 """Tools to test applications, state machines, storages and links.
 
-`simulate` runs a state machine and its clients in a simulated cluster, under faults, from a seed::
+`simulate` runs a state machine and its clients on real servers, under faults, in virtual time::
 
     from quorum.testing import simulate
 
@@ -20,17 +20,20 @@ Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK
 `FaultyDisk` simulates disk faults. `docs/testing.md` explains all of them.
 """
 
+from quorum.testing.client import Client
 from quorum.testing.cluster import Cluster, open_cluster
 from quorum.testing.determinism import check_machine
 from quorum.testing.faulty_disk import FaultyDisk, PowerCut
 from quorum.testing.link_checks import LINK_CHECKS, LinkCheck, LinkFactory
-from quorum.testing.runner import SimulationFailed, simulate
+from quorum.testing.simulation import simulate
 from quorum.testing.storages import STORAGE_CHECKS, StorageCheck, StorageFactory
 from quorum.testing.upgrade import check_upgrade
+from quorumkit.simulation.seeds import SimulationFailed
 
 __all__ = [
     "LINK_CHECKS",
     "STORAGE_CHECKS",
+    "Client",
     "Cluster",
     "FaultyDisk",
     "LinkCheck",

@@ -2,66 +2,85 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
+from contextlib import asynccontextmanager
+from math import inf
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import trio
 
-from quorum.pending.futures import stopped
-from quorum.testing.caller import Caller
+from quorum.core.messages import NodeId
+from quorum.errors import Indeterminate, NotLeader, QuorumError, Stopped, Unavailable
 from quorum.testing.history import History
-from quorum.testing.simulated_server import replica_at
+from quorum.testing.simulated_cluster import SimulatedCluster
 from quorum.trio.replica import Replica
-from quorum.trio.undo import Claims
-from tests.simulation.raft.world.trial import Trial
+from quorum.trio.server import Server
+from quorumkit.simulation.run import started
 
 M = TypeVar("M")
 T = TypeVar("T")
 
+PATIENCE: Final = 3
+"""Election timeouts for which `Client.propose` and `Client.read` wait for an answer."""
 
-class Client(Caller[M]):
-    """A client that calls one server, and switches to another when that one stops answering.
 
-    `propose` can be given to `open_session`. A workload may use everything in trio between its
-    calls, except threads and sockets, because time is virtual.
+class Client(Generic[M]):
+    """The argument of a workload of `simulate`.
+
+    A workload may use everything in trio between its calls, except sockets, because time is
+    virtual.
     """
 
-    def __init__(
-        self,
-        name: str,
-        trial: Trial,
-        random: Random,
-        noticed: Callable[[trio.Event], Callable[[], None]],
-        history: History,
-        *,
-        claims: Claims,
-    ) -> None:
-        super().__init__(trial, random, noticed)
+    def __init__(self, name: str, cluster: SimulatedCluster, history: History) -> None:
         self.name = name
-        self.notes: dict[str, Any] = history.notes
+        """The client's name: `c1`, `c2` and so on."""
+        self.random: Random = cluster.run.draw_random()
+        """The only source of randomness for workloads, so that the seed determines the run."""
+        self.notes: dict[Any, Any] = history.notes
         """Values that all clients of this run share; empty at first, and a missing one is 0."""
-        self._history = history
-        self._claims = claims
+        self._cluster, self._history = cluster, history
         self._replica: Replica[M] | None = None
+        self._next: NodeId | None = None
+        """The server that answered the last request, or the leader that it named."""
 
     @property
     def replica(self) -> Replica[M]:
         """The replicated object (see `open_replica`) at one server.
 
-        When that server crashes, all its methods raise `Stopped`. Each repetition of the workload
-        uses another server.
+        Each repetition of the workload runs in the process of a random server, and is cancelled
+        when that crashes.
         """
         if self._replica is None:
-            up = [node for node in self._world.nodes.values() if node.up]
-            if not up:
-                raise stopped()
-            self._replica = replica_at(self, self.random.choice(up), self._claims)
+            raise TypeError("a `StateMachine` has no replica: use `client.propose` and `read`")
         return self._replica
 
-    def begin(self) -> None:
-        """Prepare the next repetition of the workload."""
-        self._replica = None
+    async def propose(self, command: bytes) -> Any:
+        """Try once to have a command applied, with the result and the errors of `Server.propose`.
+
+        It asks the server that seems to lead. `Indeterminate` may also mean that there was no
+        answer in time. This method can be given to `open_session`.
+        """
+        if not isinstance(command, bytes):
+            raise TypeError(
+                f"a command is bytes, not {type(command).__name__}; for a method with `@command` "
+                f"use `client.replica.do`"
+            )
+        unanswered = Indeterminate("there was no answer in time: it may have happened, or may yet")
+        async with self._asking(unanswered) as server:
+            return await server.propose(command)
+
+    async def read(self, look: Callable[[M], T], *, lease: bool = False, max_age: float = 0.0) -> T:
+        """Pass a read barrier at a server, and return the result of `look` for the machine there.
+
+        See `Server.read_barrier` for `lease`, `max_age` and the errors.
+        """
+        if self.random.random() < 0.5:
+            self._next = None
+        async with self._asking(Unavailable("there was no answer in time: ask again")) as server:
+            await server.read_barrier(lease=lease, max_age=max_age)
+            result: T = self._cluster.look(server.id, look)
+        return result
 
     def unique(self) -> int:
         """Return a number that is unique in this run, for example as a value to `put`."""
@@ -74,16 +93,41 @@ class Client(Caller[M]):
         moment between its start and its end, explains the values that `get` returned. Keys hold
         None at first. Record either all accesses to a key or none.
         """
-        self._remark(f"puts {value!r} under {key!r}")
-        result = await self._history.put(self.name, key, value, call)
-        self._remark(f"has put {value!r} under {key!r}")
-        return result
+        return await self._history.put(self.name, key, value, call)
 
     async def get(self, key: Hashable, call: Awaitable[T]) -> T:
         """Await a call that returns the value under a key, and record it; see `put`."""
-        value = await self._history.get(self.name, key, call)
-        self._remark(f"got {value!r} for {key!r}")
-        return value
+        return await self._history.get(self.name, key, call)
 
-    def _remark(self, text: str) -> None:
-        self._world.trace.remark(self._world.now, self.name, text)
+    @asynccontextmanager
+    async def _asking(self, unanswered: QuorumError) -> AsyncIterator[Server]:
+        """Yield the server for one request, which travels over the network, as its answer does."""
+        cluster, network = self._cluster, self._cluster.network
+        name, self._next = self._next or self.random.choice(cluster.members.voters), None
+        await trio.sleep(network.delay)
+        if name not in cluster.servers:
+            raise Stopped(f"{name} is down; nothing was written: ask another server")
+        with trio.move_on_after(PATIENCE * cluster.config.election_timeout):
+            try:
+                yield cluster.servers[name]
+            except NotLeader as refusal:
+                self._next = refusal.leader
+                raise
+            await trio.sleep(inf if network.loses() else network.delay)
+            self._next = name
+            return
+        raise unanswered
+
+
+async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable[object]]) -> None:
+    """Run one repetition of a workload; that of a replicated object in the process of a server."""
+    cluster = client._cluster  # noqa: SLF001 - not a method, because it is not public
+    if not cluster.has_replicas:
+        await started(lambda: workload(client))
+        return
+    if not cluster.servers:
+        raise Stopped("all servers are down")
+    name = client.random.choice(list(cluster.servers))
+    client._replica = cluster.replicas[name]  # noqa: SLF001
+    with cluster.in_process_of(name):
+        await started(lambda: workload(client))

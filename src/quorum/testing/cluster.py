@@ -25,6 +25,7 @@ from attrs import define, field
 from quorum.config import Config
 from quorum.core.messages import Members, NodeId
 from quorum.errors import MachineFailed
+from quorum.machine.state_machine import StateMachine
 from quorum.net.link import Link
 from quorum.net.memory import MemoryNetwork
 from quorum.storage import Storage
@@ -57,6 +58,8 @@ class Cluster(Generic[M]):
     """Makes the storage for each start of a server; None: one in memory, which it keeps."""
     make_link: Callable[[NodeId], Link] | None = None
     """Makes the link for each start of a server; None: one of `network`."""
+    make_random: Callable[[NodeId], Random] = Random
+    """Makes the random numbers for each start of a server."""
     servers: dict[NodeId, Server] = field(factory=dict)
     """The running servers, by name."""
     replicas: dict[NodeId, Replica[M]] = field(factory=dict)
@@ -109,9 +112,9 @@ class Cluster(Generic[M]):
             "storage": self.storages[name],
             "links": self.links[name],
             "config": self.config,
-            "random": Random(name),
+            "random": self.make_random(name),
         }
-        if hasattr(machine, "apply"):
+        if isinstance(machine, StateMachine):
             async with open_server(name, machine, **common) as server:
                 yield server
         else:

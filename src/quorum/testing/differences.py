@@ -20,22 +20,41 @@ def describe_difference(
     place = _place(one, other)
     for at in range(index, 0, -1):
         command = commands[at].payloads[0] if at in commands else b""
-        if command and not _is_about_sessions(command):
+        if command and is_call(command):
             return f"after entry {at}, {_name(command)}, or one before it{place}: {CAUSES}"
     return f"at entry {index}{place}: {CAUSES}"
 
 
-def _is_about_sessions(command: bytes) -> bool:
-    return command.startswith(MAGIC) and parse(command)[0] is not Request.COMMAND
+def describe_results(command: Entries, one: object, other: object) -> str:
+    """Describe two different results of one command."""
+    payload = command.payloads[0]
+    if _called(payload) is not None:
+        one, other = (_plain(each) if isinstance(each, bytes) else each for each in (one, other))
+    return (
+        f"in the result of entry {command.first}, {_name(payload)} ({one!r:.100}, not "
+        f"{other!r:.100}): {CAUSES}"
+    )
+
+
+def is_call(command: bytes) -> bool:
+    """Return False for the commands that only keep a session, or record a schema."""
+    if command.startswith(MAGIC) and parse(command)[0] is not Request.COMMAND:
+        return False
+    return _called(command) != ""
 
 
 def _name(command: bytes) -> str:
     """Return the name of a replicated object's command, or else its bytes."""
-    command = without_envelope(command)
-    match _plain(command):
-        case [str(name), _, *_]:
-            return f"`{name}`"
-    return repr(command[:100])
+    name = _called(command)
+    return repr(without_envelope(command)[:100]) if name is None else f"`{name}`"
+
+
+def _called(command: bytes) -> str | None:
+    """Return the name of the method that a command of a replicated object calls."""
+    match _plain(without_envelope(command)):
+        case [str(name), dict(), *_]:
+            return name
+    return None
 
 
 def _place(one: bytes, other: bytes) -> str:

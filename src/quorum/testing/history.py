@@ -21,7 +21,6 @@ import trio
 from attrs import define, evolve, field, frozen
 
 from quorum.testing.linearizability import TooHard, Values, explained
-from tests.simulation.raft.world.invariants import Violation
 
 T = TypeVar("T", bound=Hashable)
 
@@ -94,11 +93,12 @@ class History:
     def _returned(self, access: Access) -> Access:
         return evolve(access, returned=next(self._order), returned_at=trio.current_time())
 
-    def check(self) -> None:
-        """Raise `Violation` if no order explains what the clients saw of some key."""
+    def violation(self) -> str | None:
+        """Describe the first key for which no order explains what the clients saw, if any."""
         for key, accesses in self.accesses.items():
             if unexplained(accesses):
-                raise Violation("Linearizability", _describe(key, accesses))
+                return _describe(key, accesses)
+        return None
 
 
 def unexplained(history: Iterable[Access]) -> bool:

@@ -20,7 +20,7 @@ from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas,
 from quorum.objects.translation import Translator
 from quorum.objects.unions import TAG_PREFIX
 from quorum.testing.determinism import opened, state_bytes
-from quorum.testing.machine_under_test import without_sessions
+from quorum.testing.reference import without_sessions
 
 _LOST: Final = {
     "field": "was removed or renamed: keep it",

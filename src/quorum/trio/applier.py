@@ -258,6 +258,8 @@ class Applier:
         self.index = entries.last
         if self._digests is not None:
             self._digests.applied(entries, results)
+        if self._host.observer is not None:
+            self._host.observer.applied(self._machine, entries, results)
         self._pending.applied(entries, results)
         if not entries.only_commands():
             for index, payload in entries.of_kind(Kind.MEMBERS):
@@ -372,6 +374,8 @@ class Applier:
         self.index = mark.index
         if self._digests is not None:
             self._digests.restored(mark)
+        if self._host.observer is not None:
+            self._host.observer.restored(self._machine, mark.index)
         self._inbox.put(Applied(mark.index))
         self._wake_watchers()
 

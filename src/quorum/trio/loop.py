@@ -94,7 +94,7 @@ class Loop:
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
         offloader, digests = Offloader(fork=config.fork), None
-        if host.machine.has_digest:
+        if host.machine.has_digest and host.observer is None:
             digests = DigestTaker(
                 host,
                 offloader,

@@ -35,6 +35,7 @@ from quorum.machine.state_machine import OnDisk, StateMachine
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import RealDisk
 from quorum.storage.worker_thread import WorkerThread
+from quorum.trio.observer import OBSERVER
 
 T = TypeVar("T")
 
@@ -77,7 +78,9 @@ class MachineHost:
         """The last entry that a machine on disk has. Only its thread changes this."""
         self.directory: Path | None = None
         """The folder of a machine on disk; None if its snapshots are in the storage."""
-        self.thread = WorkerThread("state machine") if machine.in_thread else None
+        self.observer = OBSERVER.get()
+        is_threaded = machine.in_thread and self.observer is None
+        self.thread = WorkerThread("state machine") if is_threaded else None
         self._on_disk = machine if isinstance(machine, OnDisk) else None
         self._readers = trio.CapacityLimiter(READERS_MAX)
         self._exports = count()

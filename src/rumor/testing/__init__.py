@@ -29,8 +29,9 @@ cut off and come back, in virtual time and from a seed::
 by hand. `docs/testing.md` explains them.
 """
 
+from quorumkit.simulation.seeds import SimulationFailed
 from rumor.testing.bench import Bench
-from rumor.testing.simulated import Application, SimulationFailed, simulate
+from rumor.testing.simulation import Application, simulate
 from rumor.trio.memory import MemoryNetwork
 
 __all__ = ["Application", "Bench", "MemoryNetwork", "SimulationFailed", "simulate"]

@@ -92,7 +92,7 @@ async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock, m
 
 
 @pytest.mark.long
-def test_no_key_is_taken_over_before_its_ttl_has_passed(tmp_path):
+def test_no_key_is_taken_over_before_its_ttl_has_passed():
     """Owners abandon a key under crashes and partitions, in runs of ten TTLs."""
     ttl, takeovers = 2.0, []
 
@@ -103,7 +103,7 @@ def test_no_key_is_taken_over_before_its_ttl_has_passed(tmp_path):
             assert earlier >= version or until <= trio.current_time()
         takeovers.extend([version] * (version > 1))
         while version:
-            client.notes[version] = sent + ttl * 0.85  # clocks differ by up to a tenth
+            client.notes[version] = sent + ttl * 0.85
             await trio.sleep(client.random.uniform(0, 1.5 * ttl))
             sent = trio.current_time()
             version *= await leases.do(Leases.renew, "lock", ttl, version)
@@ -120,7 +120,6 @@ def test_no_key_is_taken_over_before_its_ttl_has_passed(tmp_path):
         seeds=range(6),
         invariant=invariant,
         seconds=10 * ttl,
-        pages=tmp_path,
     )
 
     assert len(takeovers) >= 3

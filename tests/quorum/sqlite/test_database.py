@@ -297,7 +297,7 @@ def test_state_outside_the_database_and_a_changed_schema_are_refused(tmp_path):
 
 
 @pytest.mark.long
-def test_the_simulator_runs_a_database_and_finds_a_command_that_is_not_deterministic(tmp_path):
+def test_the_simulator_runs_a_database_and_finds_a_command_that_is_not_deterministic():
     """Clients, invariants and the comparison with a replay work as for other objects."""
     calls = iter(range(10**9))
 
@@ -321,7 +321,7 @@ def test_the_simulator_runs_a_database_and_finds_a_command_that_is_not_determini
 
     simulate(Shop, workload=workload_for(Shop), invariant=once, seeds=range(4))
     with pytest.raises(SimulationFailed, match="not deterministic"):
-        simulate(Careless, workload=workload_for(Careless), seeds=[1], pages=tmp_path)
+        simulate(Careless, workload=workload_for(Careless), seeds=[1])
 
 
 def test_an_upgrade_can_be_rehearsed():

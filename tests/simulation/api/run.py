@@ -14,8 +14,8 @@ from unittest.mock import patch
 import trio
 from attrs import asdict, define, field, frozen
 
-from quorum.testing.scheduling import seeded, without_threads
 from quorumkit.errors import first_error
+from quorumkit.simulation.scheduling import seeded, without_threads
 from tests.simulation.api import procedures
 from tests.simulation.api.application import NEW, OLD, Release
 from tests.simulation.api.checks import require

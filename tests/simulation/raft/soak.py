@@ -22,7 +22,7 @@ from quorum.config import Tuning
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.testing import FaultyDisk
 from quorum.testing.cluster import Cluster
-from quorum.testing.scheduling import seeded
+from quorumkit.simulation.scheduling import seeded
 from tests.simulation.raft.world.bounds import check_bounds
 from tests.simulation.raft.world.invariants import Violation
 

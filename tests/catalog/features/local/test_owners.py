@@ -12,7 +12,7 @@ from catalog import Service
 from catalog.features.local import anti_entropy
 from catalog.features.local.owner import HOLD_PAUSE_SECONDS
 from catalog.features.local.requests import Deregister, Hold, Register
-from quorum.testing.scheduling import without_threads
+from quorumkit.simulation.scheduling import without_threads
 
 OLD, NEW = Service("web", port=1), Service("web", port=2)
 

@@ -1,0 +1,165 @@
+"""The run of one seed: its workloads, its counts, and its first failure."""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from random import Random
+from types import FrameType
+from typing import Final
+
+import trio
+import trio.testing
+from attrs import define, field, frozen
+
+from quorumkit.errors import first_error
+
+LIBRARIES: Final = ("quorumkit", "quorum", "rumor", "catalog", "trio", "asyncio", "contextlib")
+"""An error message names the innermost line of code that is in none of these packages."""
+
+
+@frozen
+class Failure:
+    """The reason for which a run has failed."""
+
+    text: str
+    time: float
+    """Seconds of virtual time since the run began."""
+    cause: BaseException | None
+
+
+@define
+class Run:
+    """The state that the cluster, the faults and the workloads of one seed share."""
+
+    seed: int
+    expected: tuple[type[Exception], ...]
+    """The errors that a correct call may raise because of a fault."""
+    random: Random
+    counts: Counter[str] = field(factory=Counter)
+    faults: list[str] = field(factory=list)
+    """The faults so far, one line for each."""
+    failure: Failure | None = None
+    interruption: Exception | None = None
+    """The latest expected error of a workload."""
+    waiting_at: str = ""
+    """The line at which a workload was waiting when `finish` cancelled it."""
+    is_stuck: bool = False
+    """True if `finish` had to cancel all workloads."""
+    scope: trio.CancelScope = field(factory=trio.CancelScope)
+    """Contains the whole run; a failure cancels it."""
+    _repeating: int = field(default=0, init=False)
+    """The number of tasks in `repeat`."""
+    _working: dict[trio.lowlevel.Task, trio.CancelScope] = field(factory=dict, init=False)
+    """The tasks that are in a workload."""
+    _is_ending: bool = field(default=False, init=False)
+    _cancelled_as: str = field(default="unfinished", init=False)
+
+    def draw_random(self) -> Random:
+        """Return a new generator that the seed determines."""
+        return Random(self.random.getrandbits(64))
+
+    def note_fault(self, kind: str, text: str) -> None:
+        """Count a fault, and remember its description for the error message."""
+        self.counts[kind] += 1
+        self.faults.append(f"{trio.current_time():8.2f} s  {text}")
+
+    def fail(self, text: str, cause: BaseException | None = None) -> None:
+        """End the run with this failure, unless it has failed before."""
+        self.failure = self.failure or Failure(text, trio.current_time(), cause)
+        self.scope.cancel()
+
+    async def repeat(self, work: Callable[[], Awaitable[object]], *, pause: float) -> None:
+        """Repeat a workload until `finish`, with pauses of about so many seconds."""
+        self._repeating += 1
+        try:
+            while not self._is_ending:
+                await self.attempt(work)
+                await trio.sleep(pause * self.random.uniform(0.1, 2.0))
+        finally:
+            self._repeating -= 1
+
+    async def attempt(self, work: Callable[[], Awaitable[object]]) -> str:
+        """Run a workload once; count and return "completed", "interrupted" or "unfinished".
+
+        An error fails the run unless it is expected. A group of errors, as from a nursery, is
+        expected if all errors in it are.
+        """
+        task, end = trio.lowlevel.current_task(), "interrupted"
+        try:
+            with trio.CancelScope() as self._working[task]:
+                await started(work)
+            end = self._cancelled_as if self._working[task].cancelled_caught else "completed"
+        except* self.expected as errors:
+            self.interruption = first_error(errors)
+        except* Exception as errors:  # noqa: BLE001 - whatever a workload raises is a finding
+            error = first_error(errors)
+            self.fail(f"Workload: {describe(error)}", error)
+        finally:
+            del self._working[task]
+            self.counts[end] += 1
+        return end
+
+    async def complete_all(self) -> None:
+        """Cancel the workloads, and count them as completed: these are meant to run for ever."""
+        self._cancelled_as = "completed"
+        await self._cancel_all()
+
+    async def finish(self, *, patience: float) -> None:
+        """Start no more workloads, and cancel those that have not ended after so many seconds."""
+        self._is_ending, repeating = True, self._repeating
+        with trio.move_on_after(patience):
+            while self._working:  # noqa: ASYNC110 - in virtual time
+                await trio.sleep(patience / 100)
+        self.is_stuck = 0 < repeating <= len(self._working)
+        for task in self._working:
+            self.waiting_at = place_of(task.iter_await_frames())
+        await self._cancel_all()
+
+    async def _cancel_all(self) -> None:
+        for scope in self._working.values():
+            scope.cancel()
+        await trio.testing.wait_all_tasks_blocked()
+
+
+def started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
+    """Call a workload; raise `TypeError` if it is not async."""
+    result = work()
+    if not inspect.isawaitable(result):
+        raise TypeError(f"the workload returned {result!r:.100}: define it with `async def`")
+    return result
+
+
+async def objection(check: Callable[..., object], *subjects: object) -> Exception | None:
+    """Call a user's check, which may be async; return its error, or None if it passes."""
+    try:
+        result = check(*subjects)
+        require_not_false(check, await result if inspect.isawaitable(result) else result)
+    except Exception as error:  # noqa: BLE001 - whatever it raises is its answer
+        return first_error(error)
+    return None
+
+
+def require_not_false(check: Callable[..., object], result: object) -> None:
+    """Raise `AssertionError` for a check that has returned False instead of raising."""
+    if result is False:
+        raise AssertionError(f"{getattr(check, '__name__', check)} returned False")
+
+
+def describe(error: BaseException) -> str:
+    """Return the type and the text of an error, and the line of the user's code that raised it."""
+    place = place_of(traceback.walk_tb(error.__traceback__))
+    text = f"{type(error).__name__}{place and ' '}{place}{str(error) and ': '}{error}"
+    if "event loop" in str(error):
+        return f"{text}: a workload runs on trio, not on asyncio"
+    return text
+
+
+def place_of(frames: Iterable[tuple[FrameType, int]]) -> str:
+    """Describe the innermost of these frames that has the user's code; "" if there is none."""
+    for frame, line in reversed(list(frames)):
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in LIBRARIES:
+            return f"in {frame.f_code.co_name}, line {line}"
+    return ""
