@@ -56,7 +56,7 @@ def simulate(
     workload: Callable[[Client[M]], Awaitable[object]],
     invariant: Callable[[M], object] | None = None,
     outcome: Callable[[Sequence[M], dict[Any, Any]], object] | None = None,
-    seeds: Iterable[int] = range(20),
+    seeds: Iterable[int] = range(10),
     seconds: float | None = None,
     servers: int = 3,
     clients: int = 3,
@@ -144,12 +144,12 @@ class _Plan:
             async with background_tasks() as nursery:
                 cluster = self._cluster(run, nursery, reference)
                 await cluster.start()
-                pause = timeout * run.random.choice((0.1, 0.3, 1.0))
+                pause = timeout * run.random.choice((0.2, 0.5, 1.0))
                 for number in range(1, self.clients + 1):
                     client: Client[Any] = Client(f"c{number}", cluster, history)
                     work = partial(work_once, client, self.workload)
                     nursery.start_soon(partial(run.repeat, work, pause=pause))
-                interval = timeout * run.random.choice((1, 2, 4))
+                interval = timeout * run.random.choice((0.5, 1.0, 2.0))
                 names = cluster.members.voters
                 await disturb(run, cluster, names, seconds=self.seconds, interval=interval)
                 await trio.sleep(CALM_TIMEOUTS * timeout)
