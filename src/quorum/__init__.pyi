@@ -49,7 +49,7 @@ from quorum.objects.commands import NOW as NOW
 from quorum.objects.commands import Moment as Moment
 from quorum.objects.commands import command as command
 from quorum.objects.commands import encode as encode
-from quorum.objects.custom_types import register_type as register_type
+from quorum.objects.conversion import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated

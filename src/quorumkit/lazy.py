@@ -41,11 +41,3 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[st
         return sorted({*vars(sys.modules[package]), *modules})
 
     return load, names, sorted(modules)
-
-
-def loaded_class(module: str, name: str) -> Any:
-    """Return a class for `isinstance`, without importing its module.
-
-    While nobody has imported the module, nothing is an instance. The result is then `()`.
-    """
-    return getattr(sys.modules.get(module), name, ())

@@ -89,14 +89,12 @@ def modules_after(program: str) -> set[str]:
     return set(done.stdout.split())
 
 
-def test_a_replica_in_memory_loads_no_network_no_journal_and_no_unused_types():
+def test_a_replica_in_memory_loads_no_tools_no_facades_and_no_extras():
     """So it opens sooner."""
     unneeded = (
-        *("quorum.net.tcp", "quorum.net.tls", "quorum.net.wire", "quorum.trio.remote"),
-        *("quorum.storage.journal", "quorum.storage.snapshot_file", "quorum.sqlite", "sqlite3"),
+        *("quorum.sqlite", "sqlite3", "pydantic"),
         *("quorum.testing", "quorum.cli", "quorum.backup", "quorum.recover"),
         *("quorum.aio", "quorum.blocking", "quorum.batteries", "asyncio", "rumor", "catalog"),
-        *("cattrs", "pydantic", "decimal"),
     )
 
     loaded = modules_after(REPLICA_IN_MEMORY)

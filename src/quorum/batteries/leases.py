@@ -21,7 +21,6 @@ from attrs import define, evolve, field, frozen
 
 from quorum import NOW, ClusterRecovered, Expiring, Moment, QuorumError, command
 from quorum.batteries.sizes import size_of
-from quorum.objects.simple_types import record
 
 V = TypeVar("V")
 
@@ -36,7 +35,6 @@ class ChangesLost(QuorumError):
     """A watcher is too far behind. Read the keys again, and watch from that revision."""
 
 
-@record
 @frozen
 class Lease(Generic[V]):
     """The record that is stored under a key."""
@@ -48,7 +46,6 @@ class Lease(Generic[V]):
     """Cluster time in seconds; None: never."""
 
 
-@record
 @frozen
 class Change(Generic[V]):
     """One change of a key. A renewal is not a change."""
@@ -60,7 +57,6 @@ class Change(Generic[V]):
     """The new value, or the last one of a key that is gone."""
 
 
-@record
 @define(slots=False)
 class Leases(Expiring, Generic[V]):
     """A map from text keys to values that may expire.

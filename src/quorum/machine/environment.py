@@ -10,6 +10,7 @@ import locale
 import sys
 import time
 import warnings
+from decimal import DefaultContext
 
 from quorum.core.messages import ENVIRONMENT_LENGTH_MAX
 
@@ -26,7 +27,7 @@ def describe_environment() -> str:
         "recursion limit": sys.getrecursionlimit(),
         "time zone": f"{'/'.join(time.tzname)} {-time.timezone} s",
         "UTF-8 mode": sys.flags.utf8_mode,
-        "decimal.DefaultContext": _decimal_defaults(),
+        "decimal.DefaultContext": f"{DefaultContext.prec} {DefaultContext.rounding}",
         **{
             f"locale {name}": locale.setlocale(getattr(locale, name)) for name in _LOCALE_CATEGORIES
         },
@@ -42,9 +43,3 @@ def _fatal_warnings() -> str:
     kinds = (kind for action, _, kind, *_ in warnings.filters if action == "error")
     names = {getattr(kind, "__name__", str(kind)) for kind in kinds}  # it may be a tuple
     return ",".join(sorted(names)) or "none"
-
-
-def _decimal_defaults() -> str:
-    """Describe the context with which each command starts, without importing `decimal`."""
-    context = getattr(sys.modules.get("decimal"), "DefaultContext", None)
-    return "28 ROUND_HALF_EVEN" if context is None else f"{context.prec} {context.rounding}"

@@ -1,12 +1,9 @@
 """The format of the session table in a snapshot (see `quorum.machine.sessions`).
 
-    magic · size of all up to the end of the last result u64
-    four limits, u64 each · clock u64 · sessions u32
-    each session    id u64 · ttl u64 · heard u64 · below u64 · results u32
-    each result     sequence u64 · length u32 · the result as `quorum.machine.result_codec` has it
+    magic · the size of the table, u64 little-endian · the table · the wrapped machine's snapshot
 
-Numbers are little-endian. Sessions are sorted by last activity and results by sequence number, so
-equal tables have equal bytes. The wrapped machine's snapshot follows.
+The table is an `Image` in CBOR, in which each record is the list of its fields. Sessions are sorted
+by last activity and results by sequence number, so equal tables have equal bytes.
 """
 
 from __future__ import annotations
@@ -15,18 +12,16 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-from attrs import asdict, frozen
+import cbor2
+from attrs import asdict, astuple, frozen
 
 from quorum.machine.result_codec import decode
+from quorumkit.strict_cbor import STRICT
 
-MAGIC: Final = b"quorum.sessions/2\n"
+MAGIC: Final = b"quorum.sessions/3\n"
 """The prefix of a snapshot with sessions; it identifies the format and its version."""
 
-_SIZE = struct.Struct("<Q")
-_HEAD = struct.Struct("<QQQQQI")
-_ROW = struct.Struct("<QQQQI")
-_RESULT = struct.Struct("<QI")
-_SIZE_AT: Final = len(MAGIC)
+_HEAD: Final = struct.Struct(f"<{len(MAGIC)}sQ")
 
 
 @frozen
@@ -67,14 +62,9 @@ class Image:
 
 def pack(image: Image) -> bytes:
     """Encode the table."""
-    limits = image.limits.named().values()
-    parts = [_HEAD.pack(*limits, image.clock, len(image.rows))]
-    for row in image.rows:
-        parts.append(_ROW.pack(row.id, row.ttl_ms, row.heard, row.below, len(row.results)))
-        for number, data in row.results:
-            parts += (_RESULT.pack(number, len(data)), data)
-    size = len(MAGIC) + _SIZE.size + sum(map(len, parts))
-    return b"".join((MAGIC, _SIZE.pack(size), *parts))
+    rows = [(row.id, row.ttl_ms, row.heard, row.below, row.results) for row in image.rows]
+    table = cbor2.dumps((astuple(image.limits), image.clock, rows))
+    return _HEAD.pack(MAGIC, len(table)) + table
 
 
 def take_table(chunks: Iterator[bytes]) -> bytes:
@@ -82,13 +72,12 @@ def take_table(chunks: Iterator[bytes]) -> bytes:
 
     The rest is left in the iterator. Invalid data is returned too, and `unpack` rejects it.
     """
-    wanted = _SIZE_AT + _SIZE.size
     data = bytearray()
     for chunk in chunks:
         data += chunk
-        if len(data) < wanted:
+        if len(data) < _HEAD.size:
             continue
-        if not data.startswith(MAGIC) or len(data) >= _SIZE.unpack_from(data, _SIZE_AT)[0]:
+        if not data.startswith(MAGIC) or len(data) >= _HEAD.size + _HEAD.unpack_from(data)[1]:
             break
     return bytes(data)
 
@@ -102,49 +91,40 @@ def unpack(snapshot: bytes) -> tuple[Image, bytes]:
             f"machine without sessions"
         )
     try:
-        return _unpack(snapshot)
-    except struct.error:
-        raise ValueError("a table of sessions ends early; nothing was restored") from None
+        end = _HEAD.size + _HEAD.unpack_from(snapshot)[1]
+        limits, clock, rows = cbor2.loads(snapshot[_HEAD.size : end], **STRICT)
+        sessions = tuple(Row(*fields, tuple(map(tuple, results))) for *fields, results in rows)  # type: ignore[call-arg]
+        image = Image(Limits(*limits), clock, sessions)
+        _check_table(image)
+        _check(pack(image) == snapshot[:end], "the table is not in its one valid encoding")
+    except (struct.error, cbor2.CBORDecodeError, TypeError, ValueError) as error:
+        raise ValueError(f"{error}: this snapshot is damaged; nothing was restored") from None
+    return image, snapshot[end:]
 
 
-def _unpack(snapshot: bytes) -> tuple[Image, bytes]:
-    (size,) = _SIZE.unpack_from(snapshot, _SIZE_AT)
-    *limits, clock, count = _HEAD.unpack_from(snapshot, _SIZE_AT + _SIZE.size)
-    image_limits = Limits(*limits)
-    _check(count <= image_limits.sessions_max, "there are too many sessions")
-    offset = _SIZE_AT + _SIZE.size + _HEAD.size
-    rows: list[Row] = []
-    for _ in range(count):
-        row, offset = _unpack_row(snapshot, offset, image_limits)
-        _check(row.heard <= clock <= row.heard + row.ttl_ms, "a session has already expired")
-        _check(not rows or rows[-1].heard <= row.heard, "sessions are not sorted by last activity")
-        rows.append(row)
-    _check(len({row.id for row in rows}) == count, "two sessions have the same id")
-    _check(offset == size, "the session table has the wrong size")
-    return Image(image_limits, clock, tuple(rows)), snapshot[offset:]
+def _check_table(image: Image) -> None:
+    rows = image.rows
+    _check(len(rows) <= image.limits.sessions_max, "there are too many sessions")
+    for row in rows:
+        _check_row(row, image.limits)
+        _check(row.heard <= image.clock <= row.heard + row.ttl_ms, "a session has already expired")
+    heard = [row.heard for row in rows]
+    _check(heard == sorted(heard), "sessions are not sorted by last activity")
+    _check(len({row.id for row in rows}) == len(rows), "two sessions have the same id")
 
 
-def _unpack_row(snapshot: bytes, offset: int, limits: Limits) -> tuple[Row, int]:
-    key, ttl_ms, heard, below, count = _ROW.unpack_from(snapshot, offset)
-    offset += _ROW.size
-    _check(key >= 1 and below >= 1, "ids and sequence numbers start at 1")
-    _check(1 <= ttl_ms <= limits.ttl_ms, "a session's TTL exceeds the limit")
-    _check(count <= limits.window_max, "a session has too many results")
-    results: list[tuple[int, bytes]] = []
-    lowest = below
-    for _ in range(count):
-        number, length = _RESULT.unpack_from(snapshot, offset)
-        offset += _RESULT.size
-        _check(lowest <= number < below + limits.window_max, "a result is out of its window")
-        data = snapshot[offset : offset + length]
-        _check(len(data) == length <= limits.result_bytes_max, "a result has the wrong length")
+def _check_row(row: Row, limits: Limits) -> None:
+    _check(row.id >= 1 and row.below >= 1, "ids and sequence numbers start at 1")
+    _check(1 <= row.ttl_ms <= limits.ttl_ms, "a session's TTL exceeds the limit")
+    _check(len(row.results) <= limits.window_max, "a session has too many results")
+    lowest = row.below
+    for number, data in row.results:
+        _check(lowest <= number < row.below + limits.window_max, "a result is out of its window")
+        _check(len(data) <= limits.result_bytes_max, "a result has the wrong length")
         decode(data)
-        results.append((number, data))
         lowest = number + 1
-        offset += length
-    return Row(key, ttl_ms, heard, below, tuple(results)), offset
 
 
 def _check(sound: bool, otherwise: str) -> None:  # noqa: FBT001 - an assertion for outside data
     if not sound:
-        raise ValueError(f"{otherwise}: this snapshot is damaged; nothing was restored")
+        raise ValueError(otherwise)

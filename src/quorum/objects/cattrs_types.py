@@ -22,10 +22,10 @@ from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
 from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.hooks import Hooks
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
 from quorum.objects.records import as_key, field_hints
-from quorum.objects.simple_types import Hooks, number
 from quorum.objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
 T = TypeVar("T")
@@ -137,6 +137,11 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
 
 
+def _number(value: Any, kind: type) -> Any:
+    """Keep an integer in a float field, and a bool in an int field, as Python itself does."""
+    return value if isinstance(value, int) and kind in (int, float) else kind(value)
+
+
 def _is_variable(kind: Any) -> bool:
     return isinstance(kind, TypeVar)
 
@@ -195,8 +200,8 @@ def _converter() -> Cbor2Converter:
     converter.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
     converter.register_unstructure_hook(datetime, _plain_datetime)
     converter.register_structure_hook(datetime, _typed_datetime)
-    converter.register_structure_hook(int, number)
-    converter.register_structure_hook(float, number)
+    converter.register_structure_hook(int, _number)
+    converter.register_structure_hook(float, _number)
     _register(converter, _STANDARD_TYPES.__contains__, _STANDARD_TYPES.__getitem__)
     _register(converter, is_field_type, lambda kind: field_type_hooks(kind, _hooks))
     _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))

@@ -35,9 +35,9 @@ from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
 from quorum.objects.conversion import TYPES_ADVICE, Form
 from quorum.objects.object_graph import SCALARS, difference, is_deeper
+from quorum.objects.records import filled
 from quorum.objects.schema import Schema
 from quorum.objects.shared_objects import share, shared_places
-from quorum.objects.simple_types import filled
 from quorum.objects.translation import Translator
 
 P = ParamSpec("P")

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from types import NoneType
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import cbor2
 
+from quorum.errors import ConfigError
+from quorum.objects.cattrs_types import add_custom_type, cattrs_hooks
+from quorum.objects.custom_types import CUSTOM_TYPES, CustomType
 from quorum.objects.pydantic_models import is_model
-from quorum.objects.simple_types import simple_hooks
+
+S = TypeVar("S")
+T = TypeVar("T")
 
 _PLAIN_TYPES: Final = {int, float, bool, bytes}
 """Types whose values always survive a round trip unchanged."""
@@ -30,11 +36,7 @@ class Form:
         if parameters and not is_model(kind):  # unbound type variables accept any plain value
             kind = kind[(Any,) * len(parameters)]
         self._kind = None if kind is NoneType else kind
-        hooks = simple_hooks(self._kind)
-        if hooks is None:
-            from quorum.objects.cattrs_types import cattrs_hooks  # noqa: PLC0415 - it is large
-
-            hooks = cattrs_hooks(self._kind, TYPES_ADVICE)
+        hooks = cattrs_hooks(self._kind, TYPES_ADVICE)
         self.plain = hooks.plain
         """Converts a value to types that CBOR supports."""
         self.typed = hooks.typed
@@ -46,3 +48,32 @@ class Form:
         if kind is self._kind and (kind in _PLAIN_TYPES or (kind is str and value.isascii())):
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
+
+
+def register_type(
+    kind: type[T],
+    stored_as: type[S],
+    unstructure: Callable[[T], S],
+    structure: Callable[[S], T],
+) -> None:
+    """Add a class to the types of arguments, results and fields, with a pair of cattrs hooks.
+
+        register_type(Fraction, str, str, Fraction)
+
+    Call it on servers and clients before the class is used, best in the module of the replicated
+    class. Logs and snapshots contain the stored values, so later releases must still read them.
+
+    Args:
+        kind: the class.
+        stored_as: any supported type. A dataclass can gain fields in later releases.
+        unstructure: returns the stored value. Equal objects must give the same one on all servers.
+        structure: returns an object that equals the original.
+
+    Raises:
+        ConfigError: the class is already stored as another type.
+
+    """
+    if kind in CUSTOM_TYPES and CUSTOM_TYPES[kind].stored_as != stored_as:
+        raise ConfigError(f"{kind.__name__} is already stored as {CUSTOM_TYPES[kind].stored_as}")
+    CUSTOM_TYPES[kind] = CustomType(stored_as, unstructure, structure)
+    add_custom_type(kind)

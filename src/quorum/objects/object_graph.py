@@ -5,19 +5,17 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime, time, timedelta, tzinfo
+from decimal import Decimal
 from functools import cache, cached_property
 from itertools import chain
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.pydantic_models import is_model, model_types
-from quorumkit.lazy import loaded_class
-
-if TYPE_CHECKING:
-    from datetime import datetime, time, timedelta, tzinfo
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -160,9 +158,9 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
 
 
 def _equal(value: Any, copy: Any) -> bool:
-    if isinstance(value, loaded_class("decimal", "Decimal")):
+    if isinstance(value, Decimal):
         return bool(value.as_tuple() == copy.as_tuple())
-    if isinstance(value, (loaded_class("datetime", "datetime"), loaded_class("datetime", "time"))):
+    if isinstance(value, datetime | time):
         return bool(value == copy and value.fold == copy.fold and _zone(value) == _zone(copy))
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 

@@ -13,10 +13,10 @@ from quorum.machine.local_errors import raise_if_local
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import difference, field_names
 from quorum.objects.pydantic_models import is_model, model_types, values_only
+from quorum.objects.records import filled
 from quorum.objects.schema import Schema
 from quorum.objects.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.objects.shared_objects import name_of, share, shared_places
-from quorum.objects.simple_types import filled, simple_class_hooks
 from quorum.objects.translation import Untranslatable
 
 STATE_DEPTH_MAX: Final = 200
@@ -44,7 +44,7 @@ class ObjectSnapshots:
                 place = f"its field `{name}`: "
                 self._fields[name] = Form(filled(hint, held))
             place = ""
-            self._form = simple_class_hooks(annotation) or Form(annotation)
+            self._form = Form(annotation)
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
             """The schemas of this release: that of the state, and those of the commands."""
             self.take(state, None)

@@ -15,7 +15,7 @@ from datetime import datetime
 from functools import cache, partial
 from typing import Any, Final
 
-from quorum.objects.simple_types import Hooks
+from quorum.objects.hooks import Hooks
 
 _EXTRA: Final = "__pydantic_extra__"
 """The attribute with the undeclared values of a model that allows them. It counts as a field."""

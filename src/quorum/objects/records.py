@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, get_type_hints, is_typeddict
+from typing import Any, TypeVar, get_origin, get_type_hints, is_typeddict
 
 import attrs
 import cbor2
@@ -50,6 +50,16 @@ def _dataclass_default(field: Any) -> Callable[[], Any] | None:
         return None if field.init else _no_default
     factory: Callable[[], Any] = field.default_factory
     return factory
+
+
+def filled(kind: Any, held: Mapping[Any, Any]) -> Any:
+    """Return the annotation with its known type variables substituted."""
+    if isinstance(kind, TypeVar):
+        return held.get(kind, kind)
+    variables = getattr(kind, "__parameters__", ())
+    if get_origin(kind) is None or not variables:
+        return kind
+    return kind[tuple(held.get(each, each) for each in variables)]
 
 
 def as_key(plain: Any) -> Any:

@@ -35,8 +35,7 @@ import cbor2
 from quorum.objects.conversion import Form
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.object_graph import field_names
-from quorum.objects.records import constant, field_defaults, field_hints
-from quorum.objects.simple_types import filled
+from quorum.objects.records import constant, field_defaults, field_hints, filled
 from quorum.objects.unions import members_of, tags_of
 
 Type: TypeAlias = tuple[int, ...]

@@ -21,9 +21,9 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, get_origin
 from uuid import UUID
 
+from quorum.objects.hooks import Hooks
 from quorum.objects.object_graph import field_names
 from quorum.objects.records import field_defaults, field_hints
-from quorum.objects.simple_types import Hooks
 
 TAG_PREFIX: Final = "="
 """The beginning of a tag. No field has such a name."""

@@ -22,6 +22,7 @@ from quorum.core.messages import Index, NodeId
 from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
+from quorum.net.tcp import TcpLinks
 from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
 from quorum.objects.failures import as_own_type
@@ -31,11 +32,11 @@ from quorum.pending.futures import differs
 from quorum.storage import Storage
 from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
+from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.server import Server, open_server
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims, open_claims
-from quorumkit.lazy import loaded_class
 from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
@@ -341,9 +342,7 @@ async def open_replica(
         nursery.start_soon(record_schema, server, machine)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
-        if isinstance(links, loaded_class("quorum.net.tcp", "TcpLinks")):
-            from quorum.trio.remote.service import accept_clients  # noqa: PLC0415 - only for TCP
-
+        if isinstance(links, TcpLinks):
             accept_clients(server, links, machine)
         yield Replica(session)
 

@@ -34,6 +34,7 @@ from quorum.net.link import FindsCluster, Link
 from quorum.pending.futures import stopped
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
+from quorum.trio.backup_file import write_backup
 from quorum.trio.counters import Counters
 from quorum.trio.futures import Waiter
 from quorum.trio.loop import Loop
@@ -266,8 +267,6 @@ class Server:
         only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the
         errors of `read_barrier` and `take_snapshot`.
         """
-        from quorum.trio.backup_file import write_backup  # noqa: PLC0415 - rarely needed
-
         mark, snapshot = await open_current_snapshot(self)
         with closing(snapshot):
             await write_backup(Path(path), mark, snapshot, disk)

@@ -63,11 +63,14 @@ def test_a_cut_encoding_is_refused(value, data):
     cut = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(ValueError):
         decode(encoded[:cut])
-    with pytest.raises(ValueError, match="1 bytes follow"):
-        decode(encoded + b"N")
+    with pytest.raises(ValueError):
+        decode(encoded + b"\0")
 
 
-@given(st.binary(max_size=40) | st.lists(st.sampled_from(b"NTFifsb!ltd\0\1\2")).map(bytes))
+@given(
+    st.binary(max_size=40)
+    | st.lists(st.sampled_from(b"\xd8:;<\x81\x82\xa1\xc2\xf6@Aa\0\1")).map(bytes)
+)
 def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(data):
     """Decoding raises only ValueError, and every value has exactly one encoding."""
     try:
@@ -104,8 +107,8 @@ def test_text_that_is_not_unicode_is_refused():
 
 def test_an_encoding_has_at_most_the_bytes_it_may_have():
     """The limit is exact, for a long value and for many short ones."""
-    assert 5 + 95 == len(encode(b"x" * 95, bytes_max=100))
-    for value in (b"x" * 96, [None] * 96, [[None] * 45] * 2, 1 << 800):
+    assert 2 + 98 == len(encode(b"x" * 98, bytes_max=100))
+    for value in (b"x" * 99, [None] * 99, [[None] * 48] * 2, 1 << 800):
         with pytest.raises(ValueError, match="more than 100 bytes"):
             encode(value, bytes_max=100)
 
@@ -125,7 +128,7 @@ def test_containers_nest_to_a_limit():
     with pytest.raises(ValueError, match="containers within each other"):
         encode([deepest], bytes_max=1000)
     with pytest.raises(ValueError, match="containers within each other"):
-        decode(b"l\1\0\0\0" * 100_000)
+        decode(b"\x81" * DEPTH_MAX + b"\x80")
     cycle: list[object] = []
     cycle.append(cycle)
     with pytest.raises(ValueError, match="containers within each other"):
@@ -135,26 +138,24 @@ def test_containers_nest_to_a_limit():
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"", "ends before"),
-        (b"x\0\0\0\0", "no value starts with 0x78"),
-        (b"i\0\0\0\0", "shortest encoding"),
-        (b"i\2\0\0\0\1\0", "shortest encoding"),
-        (b"l\xff\xff\xff\xff", "4294967295 values do not fit"),
-        (b"b\xff\xff\xff\xff", "ends before its 4294967295 bytes"),
-        (b"s\1\0\0\0\xff", "utf-8"),
-        (b"d\1\0\0\0l\0\0\0\0N", "hashable"),
-        (b"d\2\0\0\0NTNF", "duplicate key"),
+        (b"", "cannot be decoded"),
+        (b"\xc1\0", "cannot be decoded"),  # a date
+        (b"\x18\1", "one valid encoding"),  # 1 in two bytes
+        (b"\x82\0", "cannot be decoded"),  # a list that ends early
+        (b"\x61\xff", "cannot be decoded"),  # not UTF-8
+        (b"\xa2\0\1\0\2", "one valid encoding"),  # a key twice
+        (b"\xd8\x3a\x81\1", "not a plain value"),  # a failure whose reason is a number
     ],
 )
 def test_invalid_encodings_are_refused(data, reason):
-    """Each error gives its reason, and false lengths allocate nothing."""
+    """Each error gives its reason."""
     with pytest.raises(ValueError, match=reason):
         decode(data)
 
 
 def test_a_float_keeps_its_bits():
     """This includes the sign of zero and NaN."""
-    for bits in (0x8000000000000000, 0x7FF8000000000001, 0xFFF0000000000000):
+    for bits in (0x8000000000000000, 0x7FF8000000000000, 0xFFF0000000000000):
         (value,) = struct.unpack("<d", bits.to_bytes(8, "little"))
         back = decode(encode(value, bytes_max=9))
         assert bits == int.from_bytes(struct.pack("<d", back), "little")

@@ -7,11 +7,12 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorum.machine.result_codec import encode
 from quorum.machine.session_snapshot import Image, Limits, Row, pack, unpack
 
 LIMITS = Limits(sessions_max=3, window_max=4, ttl_ms=100, result_bytes_max=1024)
-NONE = b"N"
-ROW = Row(id=5, ttl_ms=50, heard=60, below=3, results=((3, NONE), (6, b"T")))
+NONE = encode(None, bytes_max=1)
+ROW = Row(id=5, ttl_ms=50, heard=60, below=3, results=((3, NONE), (6, encode(True, bytes_max=1))))
 IMAGE = Image(LIMITS, 100, (ROW, Row(id=2, ttl_ms=100, heard=70, below=1, results=())))
 
 
@@ -45,9 +46,9 @@ def test_a_table_that_ends_early_is_refused():
         (evolve(ROW, results=((4, NONE), (4, NONE))), "out of its window"),
         (evolve(ROW, results=((4, NONE), (3, NONE))), "out of its window"),
         (evolve(ROW, results=tuple((n, NONE) for n in range(3, 8))), "many results"),
-        (evolve(ROW, results=((3, b"b" + (1020).to_bytes(4, "little") + bytes(1020)),)), "length"),
-        (evolve(ROW, results=((3, b""),)), "ends before"),
-        (evolve(ROW, results=((3, b"NN"),)), "follow the value"),
+        (evolve(ROW, results=((3, encode(bytes(1022), bytes_max=1025)),)), "length"),
+        (evolve(ROW, results=((3, b""),)), "cannot be decoded"),
+        (evolve(ROW, results=((3, NONE * 2),)), "valid encoding|cannot be decoded"),
     ],
 )
 def test_an_inconsistent_table_is_refused(row, reason):
@@ -57,7 +58,7 @@ def test_an_inconsistent_table_is_refused(row, reason):
 
 
 def test_more_sessions_than_there_may_be_are_refused():
-    """The count is checked before any session is read."""
+    """The limits are part of the table."""
     rows = tuple(Row(key, 100, 100, 1, ()) for key in range(1, 5))
     with pytest.raises(ValueError, match="many sessions"):
         unpack(pack(Image(LIMITS, 100, rows)))

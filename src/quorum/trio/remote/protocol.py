@@ -1,4 +1,4 @@
-"""The messages between a client and a server: lists of plain values, one in each frame.
+"""The messages between a client and a server: lists of plain values in CBOR, one in each frame.
 
     request  [number, operation, argument, ...]
     reply    [number, None, result]  or  [number, name of the error, its text]
@@ -17,10 +17,12 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Any, Final
 
+import cbor2
+
 from quorum import errors
-from quorum.machine import result_codec
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.framing import frame
+from quorumkit.strict_cbor import STRICT
 from quorumkit.versions import Versions, negotiate
 
 VERSIONS: Final = Versions(2, 2)
@@ -50,25 +52,28 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 
 def pack(*fields: object) -> bytes:
     """Return the frame of a message; raise ValueError if it is too large."""
-    try:
-        return frame(result_codec.encode(list(fields), bytes_max=BODY_BYTES_MAX))
-    except ValueError as error:
+    body = cbor2.dumps(fields)
+    if len(body) > BODY_BYTES_MAX:
         raise ValueError(
-            f"the request or its reply cannot be sent, {error}: write or read smaller parts"
-        ) from None
+            f"the request or its reply cannot be sent, it takes more than {BODY_BYTES_MAX} bytes: "
+            f"write or read smaller parts"
+        )
+    return frame(body)
 
 
 def unpack(body: bytes) -> list[Any]:
     """Return the fields of a message, which begin with its number, or raise `ProtocolError`."""
     try:
-        fields = result_codec.decode(body)
-    except ValueError as error:
+        fields = cbor2.loads(body, **STRICT)
+    except cbor2.CBORDecodeError as error:
         raise errors.ProtocolError(f"a malformed message: {error}") from None
     match fields:
         case [int(number), *rest] if 0 <= number < 1 << 64:
             return [number, *rest]
         case _:
-            raise errors.ProtocolError("a message has no valid number")
+            raise errors.ProtocolError(
+                "a message has no valid number; if its sender runs quorumkit 0.2, upgrade that"
+            )
 
 
 def pack_error(number: int, error: Exception) -> bytes:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import cbor2
 import trio
@@ -33,11 +33,9 @@ from quorum.trio.calls import encode_call
 from quorum.trio.remote import protocol
 from quorum.trio.remote.methods import find_query
 from quorum.trio.server import Server, open_current_snapshot
+from quorumkit.bridge.callers import Facade
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
-
-if TYPE_CHECKING:
-    from quorumkit.bridge.callers import Facade
 
 REQUEST_BYTES_MAX: Final = 128 << 20
 """Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""
