@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from catalog import STANDARD, Applied, Command, Feature, Store, Transaction
+from catalog import STANDARD, Applied, Command, Feature, Transaction
 from catalog.cluster.settings import AUTOPILOT_TABLE
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.extend import Batch, Content
@@ -67,7 +67,7 @@ def undone(*commands: Command[Any]) -> Transaction:
     return Transaction([*commands, ReadKey("there is no such key")])
 
 
-def tables_of(store: Store) -> list[bytes]:
+def tables_of(store: ReplicatedStore) -> list[bytes]:
     """Return the snapshot of a store without its index and its clock."""
     return list(store.snapshot())[1:]
 

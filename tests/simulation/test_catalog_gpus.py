@@ -11,9 +11,10 @@ from zlib import crc32
 import pytest
 import trio
 from attrs import Factory, define
-from catalog.extend import Write
 
-from catalog import Applied, Indeterminate, Refused, Store, Unavailable
+from catalog import Applied, Indeterminate, Refused, Unavailable
+from catalog.extend import Write
+from catalog.store.store import ReplicatedStore
 from catalog.testing import simulate
 from examples.gpus import GPUS, WORKERS, Claim, Offer, Worker, Workers
 from quorum.core.messages import Entries
@@ -52,7 +53,9 @@ class Observer:
     seen: dict[str, tuple[Worker, ...]] = Factory(dict)
     """The last result of each worker's watch."""
 
-    def applied(self, name: str, entries: Entries, answers: Sequence[Applied], db: Store) -> None:
+    def applied(
+        self, name: str, entries: Entries, answers: Sequence[Applied], db: ReplicatedStore
+    ) -> None:
         for index, answer in enumerate(answers, entries.first):
             assert self.outcomes.setdefault(index, answer) == answer, f"{name} at {index}"
         state = crc32(b"".join(db.snapshot()))

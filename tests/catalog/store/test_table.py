@@ -86,14 +86,16 @@ FEATURES = Feature("workers", [WORKERS], [Put, Delete], [Workers]), Feature("job
 
 
 @pytest.fixture
-def db() -> Store:
+def db() -> ReplicatedStore:
     """Two workers, written by the entries 1 and 2."""
     store = ReplicatedStore(FEATURES)
     write(store, Put("w1", "a100"), Put("w2", "h100"))
     return store
 
 
-def run(function: Callable[[Store], Any], *tables: Table[Any]) -> tuple[Store, Any]:
+def run(
+    function: Callable[[ReplicatedStore], Any], *tables: Table[Any]
+) -> tuple[ReplicatedStore, Any]:
     """Apply a function as a command to a new store; return the store and the outcome."""
 
     @frozen
@@ -105,7 +107,7 @@ def run(function: Callable[[Store], Any], *tables: Table[Any]) -> tuple[Store, A
     return store, write(store, Call())[0]
 
 
-def test_a_row_gets_the_indexes_of_its_entries(db: Store) -> None:
+def test_a_row_gets_the_indexes_of_its_entries(db: ReplicatedStore) -> None:
     """A write without an effect keeps them."""
     changed, same = write(db, Put("w1", "h100"), Put("w1", "h100"))
 
@@ -113,7 +115,7 @@ def test_a_row_gets_the_indexes_of_its_entries(db: Store) -> None:
     assert 3 == db.find(Workers())[1]
 
 
-def test_a_query_depends_on_exactly_what_it_read(db: Store) -> None:
+def test_a_query_depends_on_exactly_what_it_read(db: ReplicatedStore) -> None:
     """A group that has lost its last row has the index of that removal."""
     write(db, Put("w3", "h100"), Put("w1", "b200"))
 
@@ -124,7 +126,7 @@ def test_a_query_depends_on_exactly_what_it_read(db: Store) -> None:
         db.find(Workers("colour", "red"))
 
 
-def test_a_row_that_changes_its_group_leaves_one_and_enters_the_other(db: Store) -> None:
+def test_a_row_that_changes_its_group_leaves_one_and_enters_the_other(db: ReplicatedStore) -> None:
     """After a snapshot, earlier changes count as forgotten, except in groups without any."""
     old = db[WORKERS].get("w1")
     new = write(db, Put("w1", "h100"))[0].value
@@ -137,7 +139,7 @@ def test_a_row_that_changes_its_group_leaves_one_and_enters_the_other(db: Store)
     assert () == db[WORKERS].changes("key", "w2", 2)
 
 
-def test_a_refused_command_of_a_batch_is_undone_alone(db: Store) -> None:
+def test_a_refused_command_of_a_batch_is_undone_alone(db: ReplicatedStore) -> None:
     """The commands before and after it stay."""
     (applied,) = write(db, Batch([Start("a", "w1"), Start("b", "gone"), Start("c", "w2")]))
 
@@ -145,7 +147,7 @@ def test_a_refused_command_of_a_batch_is_undone_alone(db: Store) -> None:
     assert ["a", "c"] == [job.id for job in db[JOBS].all()]
 
 
-def test_a_trigger_is_part_of_its_command(db: Store) -> None:
+def test_a_trigger_is_part_of_its_command(db: ReplicatedStore) -> None:
     """The next step sees its effect, and its refusal undoes the command."""
     write(db, Start("a", "w1"), Start("b", "w2"), Start("protected", "w2"))
     before = tables_of(db)
@@ -184,7 +186,7 @@ def test_a_commit_trigger_sees_the_total_effect_of_an_entry() -> None:
     table, seen = Table("seen", Job, "id"), []
     table.on_commit_of(JOBS)(lambda _db, changes: seen.append(changes))
 
-    def change(db: Store) -> None:
+    def change(db: ReplicatedStore) -> None:
         for job in (Job("a", "w1"), Job("b", "w1"), Job("a", "w2")):
             db[JOBS].put(job)
         db[JOBS].delete("b")
@@ -217,14 +219,14 @@ def test_a_row_that_a_snapshot_could_not_restore_is_not_stored(row: Any) -> None
 def test_an_error_of_one_server_is_no_result(error: Exception) -> None:
     """The other servers apply the entry, so this one must stop."""
 
-    def fail(_db: Store) -> None:
+    def fail(_db: ReplicatedStore) -> None:
         raise error
 
     with pytest.raises(type(error)):
         run(fail)
 
 
-def test_tables_change_only_in_log_entries(db: Store) -> None:
+def test_tables_change_only_in_log_entries(db: ReplicatedStore) -> None:
     """A query or a task that writes would make its replica differ from the others."""
     before = tables_of(db)
     with pytest.raises(RuntimeError, match="only be changed while a log entry is applied"):

@@ -30,11 +30,11 @@ from math import inf
 
 from attrs import define, field, frozen
 
-from catalog import Store
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.values import Instance, Service, View
 from catalog.features.sessions.values import Session
 from catalog.store.command import Applied
+from catalog.store.store import ReplicatedStore
 from quorum.core.messages import Entries
 from tests.catalog.stores import Registry
 
@@ -153,7 +153,7 @@ class Invariants:
         """Some machine's clock jumped ahead."""
         self.jumps.append((self.now(), seconds))
 
-    def compare(self, name: str, registry: Store) -> None:
+    def compare(self, name: str, registry: ReplicatedStore) -> None:
         """Compare a whole replica with the reference registry."""
         if b"".join(registry.snapshot()) != self.truth.to_bytes():
             raise Violation("Replica", f"{name} differs at {registry.applied}")

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 from attrs import frozen
-from catalog.extend import RowChange
 
+from catalog.extend import RowChange
 from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     CHECK_TAKEN,
