@@ -8,13 +8,13 @@ from random import Random
 from typing import Any
 
 import trio
-from catalog.extend import Delta
 
 import catalog
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, Subscription, TtlCheck
 from catalog.cluster.requests import Info
+from catalog.extend import Delta
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import CheckState, Instance
 from catalog.store.command import Applied, Command

@@ -9,7 +9,6 @@ from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth, Role
 from catalog.node.base import BaseNode
 from catalog.node.part import Guard, Part
-from catalog.statistics import Gauge
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import FILTERED, HIDDEN, OPEN, READ, WRITE, Access, Caller, Need, need
 from catalog.rpc.request import (
@@ -25,6 +24,7 @@ from catalog.rpc.request import (
     request,
 )
 from catalog.rpc.turns import take_turn
+from catalog.statistics import Gauge
 from catalog.store.changes import ChangeKind, ChangeLog, RowChange
 from catalog.store.command import Refusal, check_cas
 from catalog.store.content import (

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 import trio
-from catalog.extend import ChangeKind
 
 from catalog import (
     AgentConfig,
@@ -26,6 +25,7 @@ from catalog import (
     open_catalog,
 )
 from catalog.cluster.data_directory import DataDirectory
+from catalog.extend import ChangeKind
 from catalog.features.services.reconcile import SERVERS
 from quorum import Members, MemoryStorage
 

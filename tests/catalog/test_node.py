@@ -10,7 +10,6 @@ import attrs
 import pytest
 import trio
 from attrs import frozen
-from catalog.extend import Answerer, Gauge, Part, Request, answers, request
 from trio.testing import assert_checkpoints
 
 from catalog import (
@@ -28,6 +27,7 @@ from catalog import (
     open_node,
 )
 from catalog.cluster.requests import Metrics, Reload
+from catalog.extend import Answerer, Gauge, Part, Request, answers, request
 from catalog.rpc.codec import unpacked
 from catalog.testing import open_cluster
 

@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 
 import trio
-from catalog.extend import Request
 
 from catalog.cluster.requests import Info
+from catalog.extend import Request
 from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
 from catalog.rpc.errors import Unreachable
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import Any, TypeVar
 
 from catalog.errors import ConfigError
-from catalog.statistics import Gauge
 from catalog.rpc.needs import UNRESTRICTED, Caller
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
+from catalog.statistics import Gauge
 
 P = TypeVar("P", bound="Part")
 

@@ -43,12 +43,12 @@ from catalog.node.certificate_expiry import CertificateExpiry
 from catalog.node.part import Part, guard_of, protected_handlers
 from catalog.node.server import SERVER_REQUESTS, RunningServer, ServerPlan, ServerTask
 from catalog.node.shared_reads import SharedReads
-from catalog.statistics import NodeStatistics
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
 from catalog.rpc.network import Network
 from catalog.rpc.request import Request, answered_by, answers, handlers_of
+from catalog.statistics import NodeStatistics
 from catalog.store.query import Query
 from catalog.store.schema import Declarations
 from catalog.wan.pool import Pool

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from catalog.extend import Delta
 
 from catalog.errors import ProtocolError
+from catalog.extend import Delta
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (

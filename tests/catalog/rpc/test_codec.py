@@ -8,7 +8,6 @@ from typing import Any, get_args
 import cbor2
 import pytest
 from attrs import frozen
-from catalog.extend import Delta, RowChange
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,6 +15,7 @@ from catalog.cluster.requests import Role
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ProtocolError
+from catalog.extend import Delta, RowChange
 from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.kv.commands import Acquire, DeleteKey, ExpectIndex, PutKey, ReadKey, ReadTree

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 from attrs import frozen
-from catalog.extend import ChangeKind, Delta, RowChange
 
 from catalog import OutOfStep, Table
+from catalog.extend import ChangeKind, Delta, RowChange
 from catalog.watch.local_copy import LocalCopy
 
 ADDED, UPDATED, REMOVED = ChangeKind.ADDED, ChangeKind.UPDATED, ChangeKind.REMOVED

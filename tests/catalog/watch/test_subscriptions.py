@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 import trio
-from catalog.extend import RowChange
 from trio.testing import wait_all_tasks_blocked
 
 from catalog import Subscription
 from catalog.errors import NoPath, NoServers
+from catalog.extend import RowChange
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyChange, KeyValue

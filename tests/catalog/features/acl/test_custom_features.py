@@ -12,7 +12,6 @@ from uuid import uuid4
 import pytest
 import trio
 from attrs import evolve, frozen
-from catalog.extend import READ, WRITE, Answerer, Need, Part, Request, answers, request
 
 from catalog import (
     AccessConfig,
@@ -28,6 +27,7 @@ from catalog import (
     Transaction,
     open_node,
 )
+from catalog.extend import READ, WRITE, Answerer, Need, Part, Request, answers, request
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.features.services.queries import Nodes
 from catalog.testing import open_cluster

@@ -8,9 +8,9 @@ from functools import partial
 from uuid import uuid4
 
 from attrs import evolve
-from catalog.extend import Write
 
 from catalog import STANDARD, AccessConfig, PermissionDenied
+from catalog.extend import Write
 from catalog.features.acl import ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.features.acl.rules import NAMED
 from catalog.testing import open_cluster

@@ -9,9 +9,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 import pytest
-from catalog.extend import Write
 
 from catalog import PermissionDenied
+from catalog.extend import Write
 from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     DeregisterCheck,

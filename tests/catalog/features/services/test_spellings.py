@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from catalog.extend import MemberHealth
 
+from catalog.extend import MemberHealth
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import (
     DeregisterNode,

@@ -12,10 +12,10 @@ from uuid import uuid4
 
 import attrs
 import trio
-from catalog.extend import HIDDEN, Access
 from cyclopts import App, Parameter
 
 import catalog
+from catalog.extend import HIDDEN, Access
 from catalog.features.acl.requests import (
     AgentToken,
     Authorize,

@@ -14,9 +14,9 @@ from urllib.parse import quote
 
 import httpx
 from attrs import frozen
-from catalog.extend import Request, Write
 
 from catalog import Applied, Command, Query, Transaction
+from catalog.extend import Request, Write
 from catalog.features.acl.requests import ChangeAccess, Policies, Roles, Tokens
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
 from catalog.features.acl.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token

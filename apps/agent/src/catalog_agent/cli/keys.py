@@ -8,11 +8,11 @@ from base64 import b64decode, b64encode
 from pathlib import Path
 from typing import Any
 
-from catalog.extend import Write
 from cyclopts import App
 
 import catalog
 from catalog import Command
+from catalog.extend import Write
 from catalog.features.kv.commands import Acquire, PutKey, Release
 from catalog.features.kv.queries import Keys
 from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue

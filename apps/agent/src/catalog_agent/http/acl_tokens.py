@@ -7,8 +7,8 @@ import uuid
 from typing import Final, NoReturn
 
 from attrs import evolve
-from catalog.extend import HIDDEN, Access
 
+from catalog.extend import HIDDEN, Access
 from catalog.features.acl.requests import (
     AgentToken,
     Authorize,

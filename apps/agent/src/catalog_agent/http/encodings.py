@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 from weakref import ref
 
 import trio
-from catalog.extend import take_turn
 
+from catalog.extend import take_turn
 from catalog_agent.http.responses import encode
 
 T = TypeVar("T")

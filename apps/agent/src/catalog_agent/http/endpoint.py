@@ -7,9 +7,9 @@ from random import Random
 from typing import Any, TypeAlias, TypeVar
 
 from attrs import define, field, frozen
-from catalog.extend import Request
 
 from catalog import Catalog
+from catalog.extend import Request
 from catalog_agent.http.encodings import Encodings
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.options import Options, parse_bool, parse_number

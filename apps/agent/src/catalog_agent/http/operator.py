@@ -6,8 +6,6 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from catalog.extend import Refusal
-
 from catalog import Consistency
 from catalog.cluster.operator import (
     GetAutopilotConfig,
@@ -21,6 +19,7 @@ from catalog.cluster.operator import (
 from catalog.cluster.requests import InspectCluster
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
+from catalog.extend import Refusal
 from catalog.features.services.queries import Nodes
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.durations import format_duration

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import trio
-from catalog.extend import MemberHealth
 
 from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
+from catalog.extend import MemberHealth
 from catalog.testing import open_cluster
 from catalog_agent.cli.monitoring import screen
 from catalog_agent.features.history.overview import member_problems

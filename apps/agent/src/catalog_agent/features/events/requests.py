@@ -11,6 +11,8 @@ from typing import Final
 from uuid import UUID
 
 from attrs import field, frozen
+
+from catalog import ProtocolError
 from catalog.extend import (
     FILTERED,
     WRITE,
@@ -23,8 +25,6 @@ from catalog.extend import (
     need,
     request,
 )
-
-from catalog import ProtocolError
 from catalog.limits import check_index, check_interval, check_name, check_text, seconds
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.query import WAIT_SECONDS_MAX

@@ -7,9 +7,9 @@ from typing import Any
 
 import trio
 from attrs import define, evolve
-from catalog.extend import Guard, Handler, KnownAgents, Part, Request
 
 from catalog import RunningNode
+from catalog.extend import Guard, Handler, KnownAgents, Part, Request
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.services.checks import worst

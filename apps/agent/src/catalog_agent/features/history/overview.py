@@ -10,8 +10,8 @@ from zlib import crc32
 
 import trio
 from attrs import evolve
-from catalog.extend import READ, MemberHealth, Need, Part, answers
 
+from catalog.extend import READ, MemberHealth, Need, Part, answers
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.services.checks import SEVERITY, Status, worst
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE

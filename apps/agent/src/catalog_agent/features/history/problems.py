@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import define
-from catalog.extend import Ask, Part
 
 import rumor
 from catalog import CatalogError
+from catalog.extend import Ask, Part
 from catalog.features.services.checks import Status
 from catalog_agent.features.history.requests import AGENT_PROBLEMS_MAX, ReportAgent
 from catalog_agent.features.history.values import Problem

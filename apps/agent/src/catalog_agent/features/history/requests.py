@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from attrs import field, frozen
 from attrs.validators import ge, max_len
-from catalog.extend import FILTERED, WRITE, Answerer, Request, need, request
 
 from catalog import Consistency, Query
+from catalog.extend import FILTERED, WRITE, Answerer, Request, need, request
 from catalog.features.services.checks import Status
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.values import Session

@@ -6,8 +6,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 import trio
-from catalog.extend import Part, answers
 
+from catalog.extend import Part, answers
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry

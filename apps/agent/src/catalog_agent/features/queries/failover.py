@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 from attrs import evolve
-from catalog.extend import HIDDEN, Ask, Handler, Part, Request, answers
 
 from catalog import CatalogError, Reply
 from catalog.cluster.requests import MemberHealth
 from catalog.errors import NoPath
+from catalog.extend import HIDDEN, Ask, Handler, Part, Request, answers
 from catalog.rpc.codec import unpacked
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.wan.requests import Datacenter, Datacenters

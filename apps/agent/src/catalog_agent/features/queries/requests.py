@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 from attrs.validators import instance_of
-from catalog.extend import FILTERED, READ, Need, request
 
 from catalog import PermissionDenied, Query, Reply
+from catalog.extend import FILTERED, READ, Need, request
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.services.queries import arranged
 from catalog.features.services.table import SERVICE_TABLE

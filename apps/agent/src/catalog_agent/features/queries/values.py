@@ -15,8 +15,8 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 from attrs.validators import ge, instance_of
-from catalog.extend import HIDDEN, WRITE, Caller, Need
 
+from catalog.extend import HIDDEN, WRITE, Caller, Need
 from catalog.features.services.limits import check_tags
 from catalog.features.services.values import Instance
 from catalog.limits import (
