@@ -101,6 +101,7 @@ def run(
     @frozen
     class Call(Command[Any]):
         def apply(self, db: Store) -> Any:
+            assert isinstance(db, ReplicatedStore)
             return function(db)
 
     store = ReplicatedStore([*FEATURES, Feature("calls", tables, [Call])])

@@ -32,7 +32,7 @@ def table() -> KeyTable:
 def entry(table: KeyTable, index: int, *commands: Command[Any], stamp: int = 0) -> list[str]:
     """Apply commands that must succeed as one entry; return the keys that it changed, sorted."""
     registry_of(table).drain()
-    assert commit(table.db, index, *commands, stamp=stamp).ok
+    assert commit(registry_of(table), index, *commands, stamp=stamp).ok
     return sorted(
         key for name, index, key in registry_of(table).drain() if (name, index) == ("keys", KEY)
     )
@@ -70,16 +70,16 @@ def test_writing_the_same_changes_nothing(table: KeyTable) -> None:
 )
 def test_cas_compares_the_modify_index(table: KeyTable, key: str, cas: int, done: bool) -> None:
     """A write with `cas` is done if the key was last changed then; 0: if there is no such key."""
-    before = tables_of(table.db)
-    (applied,) = write(table.db, PutKey(key, b"x", cas=cas))
+    before = tables_of(registry_of(table))
+    (applied,) = write(registry_of(table), PutKey(key, b"x", cas=cas))
 
     assert (None if done else Refusal.CONFLICT) == applied.refusal
-    assert done == (before != tables_of(table.db))
+    assert done == (before != tables_of(registry_of(table)))
 
 
 def test_cas_guards_a_deletion(table: KeyTable) -> None:
     """A deletion with another index is refused; of a key that is gone it is done already."""
-    assert Refusal.CONFLICT == write(table.db, DeleteKey("a", cas=9))[0].refusal
+    assert Refusal.CONFLICT == write(registry_of(table), DeleteKey("a", cas=9))[0].refusal
     assert entry(table, 4, DeleteKey("a", cas=1)) == ["a"]
     assert entry(table, 5, DeleteKey("a", cas=1)) == []
 
@@ -122,7 +122,7 @@ def test_forgotten_tombstones_leave_a_lower_bound() -> None:
     """When tombstones are dropped, no index goes back: all rise to the newest one dropped."""
     table = Registry()[KEY_TABLE]
     for number in range(TOMBSTONES_MAX + 1):
-        write(table.db, PutKey(f"k{number}", b""), DeleteKey(f"k{number}"))
+        write(registry_of(table), PutKey(f"k{number}", b""), DeleteKey(f"k{number}"))
 
     assert 2 == table.swept_index == table.index_of(KEY, "k0") == table.index_of(PREFIX, "other")
     assert table.index_of(KEY, "k1") == 4
@@ -133,7 +133,7 @@ def test_forgotten_tombstones_leave_a_lower_bound() -> None:
 def test_prefixes_agree_with_startswith(keys: set[str], prefix: str) -> None:
     """The slice of the sorted keys is what a plain search finds."""
     table = Registry()[KEY_TABLE]
-    write(table.db, *(PutKey(key, b"") for key in sorted(keys, reverse=True)))
+    write(registry_of(table), *(PutKey(key, b"") for key in sorted(keys, reverse=True)))
 
     assert sorted(key for key in keys if key.startswith(prefix)) == list(table.keys(prefix))
 
@@ -158,7 +158,13 @@ def test_tombstones_are_swept_by_the_clock_of_the_log(table: KeyTable) -> None:
 def test_a_snapshot_brings_the_table_back() -> None:
     """A table from a snapshot answers as the one that made it, tombstones included."""
     table = with_session()
-    write(table.db, PutKey("a", b""), PutKey("a/b", b""), Acquire("held", b"", "s"), DeleteKey("a"))
+    write(
+        registry_of(table),
+        PutKey("a", b""),
+        PutKey("a/b", b""),
+        Acquire("held", b"", "s"),
+        DeleteKey("a"),
+    )
     copy = registry_of(table).copy()[KEY_TABLE]
 
     assert registry_of(table).to_bytes() == registry_of(copy).to_bytes()
@@ -169,7 +175,7 @@ def test_a_snapshot_brings_the_table_back() -> None:
 
 def test_a_key_that_came_back_has_no_tombstone(table: KeyTable) -> None:
     """Each tombstone is of its latest deletion, so that the oldest is always the first."""
-    write(table.db, DeleteKey("a"), DeleteKey("a/b"))
+    write(registry_of(table), DeleteKey("a"), DeleteKey("a/b"))
     entry(table, 5, PutKey("a", b""))
     assert tombstones(table) == (("a/b", Tombstone(4, 0, 0)),)
 
@@ -195,7 +201,7 @@ def test_a_key_recreated_and_deleted_in_one_entry_keeps_its_tombstone(table: Key
 def test_lock_indexes_never_come_twice() -> None:
     """A key that was deleted goes on counting, even when its tombstone has been swept."""
     table = with_session()
-    applied = commit(table.db, 3, *[Acquire("k", b"", "s"), DeleteKey("k")] * 2)
+    applied = commit(registry_of(table), 3, *[Acquire("k", b"", "s"), DeleteKey("k")] * 2)
     assert [1, 2] == [part.value.lock_index for part in applied.parts[::2]]
     assert table.next_lock("k") == 3
     entry(table, 4, stamp=TOMBSTONE_MS)
@@ -209,12 +215,12 @@ def test_lock_indexes_never_come_twice() -> None:
 def test_a_rollback_restores_the_table(count: int) -> None:
     """Order, holders and values are restored, for few keys and for many."""
     table = with_session()
-    write(table.db, *(Acquire(f"k{number}", b"", "s") for number in range(count)))
-    before = tables_of(table.db)
+    write(registry_of(table), *(Acquire(f"k{number}", b"", "s") for number in range(count)))
+    before = tables_of(registry_of(table))
     changes = DeleteKey("k", recurse=True), PutKey("new", b""), Acquire("k1", b"other", "s")
-    write(table.db, undone(*changes, DeleteKey("k1")))
+    write(registry_of(table), undone(*changes, DeleteKey("k1")))
 
-    assert before == tables_of(table.db)
+    assert before == tables_of(registry_of(table))
     assert len(table.held("s")) == count
     assert tuple(sorted(f"k{number}" for number in range(count))) == table.keys("")
     assert 2 == table.next_lock("k1")

@@ -67,7 +67,7 @@ def only(table: ServiceTable) -> Instance:
 
 def refusal(table: ServiceTable, command: Command[Any]) -> str | None:
     """Apply a command, and return the code of its refusal."""
-    return write(table.db, command)[0].refusal
+    return write(registry_of(table), command)[0].refusal
 
 
 @frozen
@@ -82,7 +82,7 @@ class Effects:
 def entry(table: ServiceTable, index: int, *commands: Command[Any]) -> Effects:
     """Apply commands that must succeed as one entry."""
     registry_of(table).drain()
-    assert commit(table.db, index, *commands).ok
+    assert commit(registry_of(table), index, *commands).ok
     groups = sorted(
         topic[1:] for topic in registry_of(table).drain() if topic[0] == SERVICE_TABLE.name
     )
@@ -104,7 +104,7 @@ def test_an_instance_joins_node_service_and_checks(table: ServiceTable) -> None:
 def test_instances_are_ordered_by_node_and_id(table: ServiceTable) -> None:
     """The order of registration leaves no trace."""
     for node, service_id in (("n2", "a"), ("n1", "z"), ("n1", "b")):
-        write(table.db, RegisterService(node, Service("web", service_id)))
+        write(registry_of(table), RegisterService(node, Service("web", service_id)))
 
     keys = [("n1", "b"), ("n1", "w"), ("n1", "z"), ("n2", "a")]
     assert keys == [instance.key for instance in table.view("web").instances]
@@ -137,9 +137,11 @@ def test_a_check_id_belongs_to_one_service(table: ServiceTable) -> None:
 
 def test_a_freed_check_id_may_be_taken(table: ServiceTable) -> None:
     """An ID is free again when its check or its service is deregistered."""
-    write(table.db, RegisterService("n1", Service("web", "w")), DeregisterCheck("n1", "c"))
+    write(
+        registry_of(table), RegisterService("n1", Service("web", "w")), DeregisterCheck("n1", "c")
+    )
     assert refusal(table, RegisterService("n1", DB)) is None
-    write(table.db, DeregisterService("n1", "db"))
+    write(registry_of(table), DeregisterService("n1", "db"))
     assert refusal(table, RegisterService("n1", WEB)) is None
 
 
@@ -162,7 +164,7 @@ def test_registering_again_keeps_known_checks(table: ServiceTable) -> None:
     """An edited service keeps the state of the checks that it keeps; new ones start anew."""
     new = TtlCheck(9, id="d", status=Status.WARNING)
     edited = Service("web", "w", port=80, checks=[new, WEB.checks[0]])
-    write(table.db, SetCheck("n1", "c", Status.PASSING), RegisterService("n1", edited))
+    write(registry_of(table), SetCheck("n1", "c", Status.PASSING), RegisterService("n1", edited))
 
     states = [(state.id, state.status) for state in only(table).checks]
     assert states == [("d", Status.WARNING), ("c", Status.PASSING)]
@@ -201,7 +203,7 @@ def test_a_node_takes_its_services_with_it(table: ServiceTable) -> None:
 def test_an_identical_write_changes_nothing(table: ServiceTable) -> None:
     """Writing an unchanged value moves no index and wakes no reader."""
     entry(table, 4, SetNodeHealth("n1", FINE.status))
-    before = tables_of(table.db)
+    before = tables_of(registry_of(table))
 
     entry(
         table,
@@ -214,7 +216,7 @@ def test_an_identical_write_changes_nothing(table: ServiceTable) -> None:
         DeregisterService("nowhere", "nothing"),
         DeregisterNode("nowhere"),
     )
-    assert before == tables_of(table.db)
+    assert before == tables_of(registry_of(table))
 
 
 def test_another_service_leaves_an_index_alone(table: ServiceTable) -> None:
@@ -359,7 +361,7 @@ def test_registering_again_notifies_only_for_changed_checks(
 
 def test_a_comparison_that_fails_changes_nothing(table: ServiceTable) -> None:
     """Each command may name the index that it expects to replace."""
-    before = tables_of(table.db)
+    before = tables_of(registry_of(table))
     for command in (
         RegisterNode(Node("n1", "h"), cas=9),
         RegisterNode(Node("n1", "h"), cas=0),
@@ -370,14 +372,14 @@ def test_a_comparison_that_fails_changes_nothing(table: ServiceTable) -> None:
     ):
         assert Refusal.CONFLICT == refusal(table, command)
 
-    assert before == tables_of(table.db)
+    assert before == tables_of(registry_of(table))
     assert refusal(table, RegisterService("n1", Service("web", "w"), cas=3)) is None
 
 
 def test_a_rollback_restores_the_table(table: ServiceTable) -> None:
     """A node with all that it had comes back, and what was new is gone."""
-    write(table.db, RegisterCheck("n1", CheckState("disk", Status.PASSING)))
-    before, view, web = tables_of(table.db), table.node("n1"), table.view("web")
+    write(registry_of(table), RegisterCheck("n1", CheckState("disk", Status.PASSING)))
+    before, view, web = tables_of(registry_of(table)), table.node("n1"), table.view("web")
     transaction = undone(
         RegisterService("n2", Service("db")),
         SetCheck("n1", "c", Status.PASSING),
@@ -385,9 +387,9 @@ def test_a_rollback_restores_the_table(table: ServiceTable) -> None:
         RegisterNode(Node("n1", "10.0.0.9")),
         RegisterNode(Node("n3", "10.0.0.9")),
     )
-    write(table.db, transaction)
+    write(registry_of(table), transaction)
 
-    assert before == tables_of(table.db)
+    assert before == tables_of(registry_of(table))
     assert (view, web, ()) == (table.node("n1"), table.view("web"), table.view("db").instances)
     assert refusal(table, SetCheck("n1", "disk", Status.WARNING)) is None
     assert refusal(table, SetCheck("n1", "c", Status.WARNING)) is None
@@ -417,7 +419,7 @@ def test_a_node_is_shown_with_its_health_and_instances(table: ServiceTable) -> N
 
 def test_a_snapshot_brings_the_table_back(table: ServiceTable) -> None:
     """A table from a snapshot answers, and goes on, as the one that made it."""
-    write(table.db, SetNodeHealth("n1", FINE.status))
+    write(registry_of(table), SetNodeHealth("n1", FINE.status))
     copy = registry_of(table).copy()[SERVICE_TABLE]
 
     assert table.view("web") == copy.view("web")
