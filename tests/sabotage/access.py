@@ -76,7 +76,7 @@ def filtered_by_earlier_permissions(patch):
 @broken(Named(f"{CUSTOM}a_node_without_the_feature_refuses_to_start"))
 def started_without_a_guard(patch):
     """A node with access control in its settings runs, and checks nothing."""
-    for module in ("node", "server"):
+    for module in ("node.running", "node.server"):
         patch.setattr(f"catalog.{module}.guard_of", lambda *_, **__: Guard())
 
 
