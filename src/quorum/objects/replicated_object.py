@@ -219,7 +219,7 @@ class Replicated(StateMachine, Generic[S]):
         """
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
-                method(Moment(index, stamp / 1000, self.in_force))
+                Context().run(method, Moment(index, stamp / 1000, self.in_force))
         try:
             self._snapshots.encode(self.state, self.schema, strict=True)
         except Untranslatable:
