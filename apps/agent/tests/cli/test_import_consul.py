@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from functools import partial
 from pathlib import Path
 
@@ -74,7 +75,8 @@ def run(answers, root, capsys):
             await copy.run()
         copy.show(Local(json=True))
         output, progress = capsys.readouterr()
-        assert "keys: {0} of {0}".format(len(answers["/v1/kv/?keys"][1])) in progress
+        count = len(answers["/v1/kv/?keys"][1])
+        assert not count or f"keys: {count} of {count}" in progress
         return json.loads(output)
 
     return run
@@ -191,3 +193,43 @@ def test_a_token_that_may_not_see_everything_is_refused(answers, holder, capsys)
 
     assert 1 == main(["import-consul", "--from", "consul:8500"])
     assert "global-management" in capsys.readouterr().err
+
+
+async def test_a_repeated_import_names_all_that_consul_has_lost(autojump_clock, run, answers, root):
+    """It deletes none of it. The first import names nothing, not even the operator's token."""
+    assert [] == (await run())["only_here"]
+    for path in ("acl/tokens", "acl/roles", "acl/policies", "catalog/nodes", "query", "kv/?keys"):
+        answers[f"/v1/{path}"] = (
+            200,
+            [one for one in answers[f"/v1/{path}"][1] if "anonymous" in str(one).lower()],
+        )
+    await root.put("born-here", b"")
+
+    lost = Counter(one["kind"] for one in (await run())["only_here"])
+
+    assert ALL | {"tokens": 3, "keys": 5} == lost
+    assert await root.get("leader") is not None
+
+
+async def test_lost_services_and_checks_of_a_remaining_node_are_named(autojump_clock, run, answers):
+    """They would stay healthy for ever, because nobody updates them."""
+    await run()
+    for path, (_, body) in answers.items():
+        if path.startswith("/v1/catalog/node/"):
+            body["Services"] = None
+    checks = answers["/v1/health/state/any"][1]
+    checks[:] = [one for one in checks if one["CheckID"] != "ping"]
+
+    lost = (await run())["only_here"]
+
+    assert {"services", "checks"} == {one["kind"] for one in lost}
+    assert [True] == [one["name"].endswith("/ping") for one in lost if one["kind"] == "checks"]
+
+
+async def test_a_key_that_ends_with_its_session_is_not_copied(autojump_clock, run, answers, root):
+    """Here it would have no session, and stay for ever."""
+    answers["/v1/session/list"][1][0]["Behavior"] = "delete"
+    report = await run()
+
+    assert ["leader"] == [one["name"] for one in report["omitted"] if one["kind"] == "keys"]
+    assert await root.get("leader") is None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from catalog.blocking import connect
+from catalog.cluster.operator import TransferLeadership
 
 pytestmark = [
     pytest.mark.long,
@@ -208,3 +212,27 @@ def test_both_sides_of_a_partition_work_and_then_agree(environment: Mapping[str,
 
     assert (0, b"", True) == (done.returncode, done.stderr, summary["found_on_both_sides"])
     assert summary["agreed_after_s"] is not None
+
+
+@pytest.mark.long
+def test_the_demo_kills_the_server_that_leads_by_then(environment, started) -> None:
+    """The leadership moves while the demo runs, and all checks still pass."""
+    process = subprocess.Popen(
+        demo("--seconds", "5"), env=environment, stdout=subprocess.PIPE, text=True
+    )
+    started.append(process)
+    assert process.stdout is not None
+    text = ""
+    for line in process.stdout:
+        text += line
+        if "writers begin" in line:
+            break
+    (address,) = re.findall(r"servers started: ([\d.:]+)", text)
+    wanted = "s2" if "s1 leads" in text else "s1"
+    with connect(address) as registry:
+        registry.ask(TransferLeadership(wanted))
+
+    rest = process.communicate(timeout=LIMIT_SECONDS)[0]
+
+    assert f"SIGKILL to the leader, {wanted}" in rest
+    assert 0 == process.returncode, rest

@@ -267,7 +267,7 @@ def test_no_request_causes_an_internal_error(path, part, method, query, body):
 
     answer = trio.run(call)
 
-    assert answer.status_code in {200, 400, 401, 403, 404, 405, 413, 500}
+    assert answer.status_code in {200, 301, 308, 400, 401, 403, 404, 405, 413, 500}
     if answer.status_code == 500:
         assert "internal error" not in answer.text
 

@@ -219,3 +219,11 @@ async def test_a_lock_delay_counts_before_other_errors(web):
     steps = [{"Verb": "get", "Key": "b"}, {"Verb": "lock", "Key": "a", "Session": other}]
     answer = await web.put("txn", json=[{"KV": one} for one in steps])
     assert [1] == [one["OpIndex"] for one in answer.json()["Errors"]]
+
+
+async def test_a_node_is_known_by_its_id(web):
+    """After a new name, consumers get its instance only once."""
+    node = {"ID": "11111111-2222-4333-8444-555555555555", "Address": "127.0.0.2"}
+    for name in ("before", "before", "after"):
+        await web.put("catalog/register", json={**node, "Node": name, "Service": {"Service": "lp"}})
+        assert [name] == [one["Node"] for one in (await web.get("catalog/service/lp")).json()]

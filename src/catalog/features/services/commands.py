@@ -47,7 +47,11 @@ _CHECK: Final = "check %r on node %r"
 
 @frozen
 class RegisterNode(Command[NodeView | None]):
-    """Add a node, or replace its description; its services and health stay."""
+    """Add a node, or replace its description; its services and health stay.
+
+    A node is also known by its ID. If that comes with a new name, the node of the former name is
+    removed with its services, unless its agent is alive: copies of one machine can share an ID.
+    """
 
     node: Node = field(validator=instance_of(Node))
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
@@ -55,13 +59,18 @@ class RegisterNode(Command[NodeView | None]):
     update: bool = field(default=True, kw_only=True, validator=instance_of(bool))
     """False to leave a node that exists as it is."""
     keep_identity: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """True if a node that exists keeps its role, and its ID unless `node` has one."""
+    """True if a node that exists keeps its role, and its ID unless `node` has one. Another ID is
+    then refused while the node's agent is alive."""
 
     def apply(self, db: Store) -> NodeView | None:
         """See `Command.apply`."""
         table, index, (view, node) = db[SERVICE_TABLE], db.applied, self._known_and_new(db)
         old, name = None if view is None else view.node, node.name
         check_cas(self.cas, old, "node %r", name)
+        if view is not None and self.keep_identity and self.update:
+            _check_not_reserved(view, node)
+        for record in self._renamed(db, view, node):
+            table.remove_node(record)
         node = written(node, old, index)
         if view is None:
             table.put_node(NodeView(node, None, index, index))
@@ -73,7 +82,14 @@ class RegisterNode(Command[NodeView | None]):
         """See `Command.needs`."""
         known, node = self._known_and_new(db)
         stays = known is not None and (known.node == node or not self.update)
-        return () if stays else (Need("node", WRITE, node.name),)
+        former = [record.view.node.name for record in self._renamed(db, known, node)]
+        return () if stays else [Need("node", WRITE, name) for name in (node.name, *former)]
+
+    def _renamed(self, db: Store, known: NodeView | None, node: Node) -> list[NodeRecord]:
+        """Return the nodes that are removed, because this one takes their ID."""
+        if known is not None and (not self.update or known.node.id.lower() == node.id.lower()):
+            return []
+        return [one for one in db[SERVICE_TABLE].with_id(node.id) if not _is_alive(one.view)]
 
     def _known_and_new(self, db: Store) -> tuple[NodeView | None, Node]:
         """Return the node that is replaced, and the new one with the spelling of its name."""
@@ -86,6 +102,21 @@ class RegisterNode(Command[NodeView | None]):
         if node.id and (node.id != known.node.id or known.health is not None):
             return None, node  # it may be an agent's, which needs the spelling that gossip has
         return known, evolve_unchecked(node, name=known.node.name)
+
+
+def _is_alive(view: NodeView) -> bool:
+    """Return whether a node has an agent that has not failed."""
+    return view.health is not None and view.health.status is not Status.CRITICAL
+
+
+def _check_not_reserved(known: NodeView, node: Node) -> None:
+    """Refuse another ID for the node of a living agent."""
+    if _is_alive(known) and known.node.id.lower() not in ("", node.id.lower()):
+        raise Refuse(
+            f"Node name {node.name} is reserved by node {known.node.id}, whose agent is alive; "
+            f"nothing changed: choose another name, or leave out the ID",
+            Refusal.ID_TAKEN,
+        )
 
 
 @frozen

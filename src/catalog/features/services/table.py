@@ -72,6 +72,8 @@ class ServiceTable(Content[Instance]):
         self.records: dict[str, NodeRecord] = {}
         """The nodes by name. Only the methods of this class change them."""
         self.node_names = Spellings(self.records)
+        self._names_by_id: dict[str, set[str]] = {}
+        """The names of the nodes by their ID in lower case."""
         self._by_name: dict[str, dict[tuple[str, str], Instance]] = {}
         """The instances by the name of their service in lower case."""
         self._service_indexes: Indexes[str] = Indexes()
@@ -118,6 +120,10 @@ class ServiceTable(Content[Instance]):
     def find(self, node: str) -> NodeRecord | None:
         """Return the record of a node, for commands."""
         return self.records.get(node) or self.records.get(self.node_names.of(node))
+
+    def with_id(self, node_id: str) -> list[NodeRecord]:
+        """Return the records of the nodes with an ID in any case, sorted by name, for commands."""
+        return [self.records[name] for name in sorted(self._names_by_id.get(node_id.lower(), ()))]
 
     def nodes(self, *, instances: bool = True) -> tuple[NodeView, ...]:
         """Return all nodes, sorted by name, with or without their instances."""
@@ -216,7 +222,14 @@ class ServiceTable(Content[Instance]):
     def _replace(self, key: str | tuple[str, str], old: Any, new: Any) -> None:
         if not isinstance(key, str):
             self._replace_instance(key, old, new)
-        elif new is None:
+            return
+        if old is not None and (node_id := old.node.id.lower()):
+            self._names_by_id[node_id].remove(key)
+            if not self._names_by_id[node_id]:
+                del self._names_by_id[node_id]
+        if new is not None and new.node.id:
+            self._names_by_id.setdefault(new.node.id.lower(), set()).add(key)
+        if new is None:
             del self.records[key]
             self.node_names.remove(key)
         else:

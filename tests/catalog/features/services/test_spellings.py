@@ -69,4 +69,5 @@ def test_an_agent_gets_a_node_with_its_own_spelling(was_agent: bool) -> None:
     write(registry, *commands())
 
     assert () == commands()
-    assert ["Host", "host"] == [one.node.name for one in registry.nodes()]
+    left = ["host"] if was_agent else ["Host", "host"]  # the failed agent has the same ID
+    assert left == [one.node.name for one in registry.nodes()]

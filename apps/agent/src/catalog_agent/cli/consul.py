@@ -102,6 +102,10 @@ class Consul:
         self._has_access_control = False
         self.progress: dict[str, tuple[int, int]] = {}
         """For each kind that has been listed, the number of rows that were read, and of all."""
+        self._ending_sessions: set[str] = set()
+        """The sessions whose keys are deleted with them."""
+        self.present: dict[str, set[str]] = {}
+        """For each kind that has been listed, the IDs or names of all that Consul has."""
         self.omitted: list[Omission] = []
         """What cannot be copied, as the documentation says."""
         self.failures: list[Omission] = []
@@ -135,6 +139,7 @@ class Consul:
         checks: dict[str, list[Json]] = {}
         for check in await self._ask("health/state/any"):
             checks.setdefault(check["Node"], []).append(check)
+        self.present |= {"services": set(), "checks": set()}
         kinds: list[tuple[str, str, str, Make]] = [
             ("policies", "acl/policies", "Name", self._policy),
             ("roles", "acl/roles", "Name", self._role),
@@ -145,11 +150,18 @@ class Consul:
         for kind, path, label, make in kinds:
             if path.startswith("acl/") and not self._has_access_control:
                 continue
-            for rows in self._portions(kind, await self._ask(path) or []):
+            listed = await self._ask(path) or []
+            self.present[kind] = {row[label if label != "Name" else "ID"] for row in listed}
+            for rows in self._portions(kind, listed):
                 if items := await self._convert(kind, rows, label, make):
                     yield items
+        sessions = await self._ask("session/list") or []
+        self._ending_sessions = {one["ID"] for one in sessions if one["Behavior"] == "delete"}
+        self.present["keys"] = set()
         for keys in self._portions("keys", await self._ask("kv/?keys") or []):
-            if items := await self._convert("keys", await self._values(keys), "Key", self._key):
+            rows = await self._values(keys)
+            self.present["keys"].update(row["Key"] for row in rows)
+            if items := await self._convert("keys", rows, "Key", self._key):
                 yield items
         for path, (kind, why) in UNSUPPORTED.items():
             with suppress(ErrorStatus):  # the feature is disabled
@@ -212,7 +224,11 @@ class Consul:
 
     # Rows as items; see `Make`.
 
-    async def _key(self, row: Json) -> Item:
+    async def _key(self, row: Json) -> Item | None:
+        if row.get("Session") in self._ending_sessions:
+            self.omit("keys", row["Key"], "it would be deleted with its session")
+            self.present["keys"].remove(row["Key"])
+            return None
         put = PutKey(row["Key"], b64decode(row["Value"] or ""), flags=row["Flags"])
         if row.get("Session"):
             self.omit("locks", put.key, "the key is copied without its holder")
@@ -264,10 +280,13 @@ class Consul:
         """Return an external node with its services and checks."""
         name = row["Node"]
         if any(one["CheckID"] == "serfHealth" for one in checks.get(name, ())):
+            self.present["nodes"].discard(name)
             self.omit("nodes", name, "it has an agent; register its services with the new agent")
             return None
         if not (found := await self._ask(f"catalog/node/{quote(name, safe='')}")):
             return None
+        self.present["services"].update(f"{name}/{one}" for one in found["Services"] or ())
+        self.present["checks"].update(f"{name}/{one['CheckID']}" for one in checks.get(name, ()))
         # A service is written together with its checks, or else it would be passing for a moment.
         node = node_of(Fields.of(row, "node"), name, datacenter=datacenter)
         groups: dict[str, list[Command[Any]]] = {"": [RegisterNode(node)]}

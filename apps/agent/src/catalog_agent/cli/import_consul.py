@@ -1,13 +1,15 @@
 """`catalog import-consul`: copies the data of a running Consul into this registry.
 
 Each item is compared with the registry, written if it differs, and then read again. So an import
-can be repeated, and continues where an earlier one stopped.
+can be repeated, and continues where an earlier one stopped. At the end it names what only the
+registry has, because Consul may have lost that since an earlier import.
 """
 
 from __future__ import annotations
 
 import sys
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -19,10 +21,16 @@ import catalog
 from catalog.cluster.requests import Info
 from catalog.errors import AccessDisabled
 from catalog.extend import Refusal
+from catalog.features.acl.requests import Policies, ResolveToken, Roles, Tokens
+from catalog.features.acl.values import BUILT_IN
+from catalog.features.kv.queries import Keys
+from catalog.features.services.queries import Nodes
+from catalog.features.services.values import NodeView
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.consul import Consul, Item, open_consul
 from catalog_agent.cli.output import Table
 from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
+from catalog_agent.features.queries.requests import Queries
 from quorumkit.errors import first_error
 
 PROGRESS_SECONDS: Final = 2.0
@@ -40,7 +48,8 @@ async def import_consul(
 ) -> int:
     """Copy keys, external services, prepared queries, policies, roles and tokens from Consul.
 
-    It changes nothing in Consul, deletes nothing here, and can be repeated.
+    It changes nothing in Consul, and can be repeated. It deletes nothing here, but lists what
+    Consul does not have.
 
     Args:
         source: Consul's HTTP API: HOST:PORT, or https://HOST:PORT.
@@ -75,6 +84,8 @@ class Copy:
     _changed: Counter[str] = Factory(Counter)
     _unchanged: Counter[str] = Factory(Counter)
     """The numbers of items by kind."""
+    _only_here: list[tuple[str, str]] = Factory(list)
+    """The kind and the name of all that the registry has, and Consul has not."""
 
     async def run(self) -> None:
         """Copy all items, and report the progress on standard error."""
@@ -88,6 +99,33 @@ class Copy:
             if done == total or trio.current_time() >= due:
                 sys.stderr.write(f"{kind}: {done} of {total} examined\n")
                 due = trio.current_time() + PROGRESS_SECONDS
+        present = self._consul.present
+        self._only_here = sorted(
+            (kind, name) for kind, key, name in await self._inventory() if key not in present[kind]
+        )
+
+    async def _inventory(self) -> list[tuple[str, str, str]]:
+        """Return kind, identifier and name of all in the registry that an import can have made."""
+        read, present = self._client.read, self._consul.present
+        found = [("keys", key, key) for key in await read(Keys())]
+        found += [("queries", one.id, one.name or one.id) for one in await read(Queries())]
+        for view in await read(Nodes()):
+            if view.health is None:
+                found += _parts_of(view, whole=view.node.name not in present["nodes"])
+        if "tokens" in present:
+            with suppress(AccessDisabled):
+                own = (await self._client.ask(ResolveToken())).token.accessor
+                found += [
+                    ("tokens", one.accessor, f"{one.accessor} ({one.description})")
+                    for one in await read(Tokens())
+                    if one.accessor != own
+                ]
+                found += [("roles", one.id, one.name) for one in await read(Roles())]
+                policies = await read(Policies())
+                found += [
+                    ("policies", one.id, one.name) for one in policies if one.id not in BUILT_IN
+                ]
+        return found
 
     async def _copy(self, item: Item) -> None:
         try:
@@ -125,17 +163,35 @@ class Copy:
             verdict = "The import is incomplete: correct what failed, and repeat it."
         else:
             verdict = "All copies were read again, and are equal to Consul's data."
+        if self._only_here:
+            verdict += (
+                " But Consul does not have what is listed as only here: if an earlier import has"
+                " copied that, delete it before the switch."
+            )
         value = {
             "dry_run": self._dry_run,
             "copied": {kind: changed for kind, changed, _ in counts},
             "unchanged": {kind: unchanged for kind, _, unchanged in counts},
             "omitted": [one._asdict() for one in omitted],
+            "only_here": [{"kind": kind, "name": name} for kind, name in self._only_here],
             "failed": [one._asdict() for one in failures],
         }
         via.show(
             value,
             Table(("kind", verb, "unchanged"), counts),
             *(f"Not copied: {kind}, {name}: {why}" for kind, name, why in omitted),
+            *(f"Only here: {kind}, {name}" for kind, name in self._only_here),
             *(f"Failed: {kind}, {name}: {why}" for kind, name, why in failures),
             verdict,
         )
+
+
+def _parts_of(view: NodeView, *, whole: bool) -> list[tuple[str, str, str]]:
+    """Return an external node as a whole, or its services and checks; see `Copy._inventory`."""
+    node = view.node.name
+    if whole:
+        return [("nodes", node, node)]
+    checks = [*view.checks, *(check for one in view.instances for check in one.checks)]
+    parts = [("services", one.service.id) for one in view.instances]
+    parts += [("checks", one.id) for one in checks]
+    return [(kind, f"{node}/{key}", f"{node}/{key}") for kind, key in parts]

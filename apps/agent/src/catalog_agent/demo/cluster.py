@@ -33,7 +33,7 @@ class AgentProcess:
     arguments: tuple[str, ...]
     child: Child | None = None
     http: str = ""
-    """The address of its web page, if it has one."""
+    """The address of its web page."""
 
     @property
     def alive(self) -> bool:
@@ -43,19 +43,30 @@ class AgentProcess:
 
 @define(eq=False)
 class Cluster:
-    """The servers and the client agent."""
+    """The servers and the client agents."""
 
     supervisor: Supervisor
     scene: Scene
     size: int
     site: Site | None = None
     """Its data centre, if there are several."""
+    client_names: tuple[str, ...] = ("edge",)
     name: str = field(factory=lambda: f"demo-{os.getpid()}")
     servers: dict[str, AgentProcess] = field(factory=dict)
-    edge: AgentProcess = field(init=False)
-    """The client agent."""
+    clients: dict[str, AgentProcess] = field(factory=dict)
+    """The client agents, by the names in `client_names`."""
     _noted: trio.Event = field(factory=trio.Event)
     """An event that is set, and then replaced, after each poll of a server."""
+
+    @property
+    def edge(self) -> AgentProcess:
+        """The client agent that every cluster has."""
+        return self.clients["edge"]
+
+    @property
+    def agents(self) -> list[AgentProcess]:
+        """All servers and client agents."""
+        return [*self.servers.values(), *self.clients.values()]
 
     async def start(self) -> None:
         """Start all agents, and retry with other ports if one is taken.
@@ -72,9 +83,9 @@ class Cluster:
                     first, *others = self.servers.values()
                     self.launch(first)
                     await self._wait_listening(first)
-                    for agent in (*others, self.edge):
+                    for agent in (*others, *self.clients.values()):
                         self.launch(agent)
-                    for agent in (*others, self.edge):
+                    for agent in (*others, *self.clients.values()):
                         await self._wait_listening(agent)
                     nursery.cancel_scope.cancel()
             except* ChildDied as group:
@@ -82,7 +93,7 @@ class Cluster:
                 assert isinstance(death, ChildDied)
                 if death.child.process.returncode != NO_START or attempt == STARTS_MAX:
                     raise
-                for agent in (*self.servers.values(), self.edge):
+                for agent in self.agents:
                     if agent.child is not None:
                         agent.child.kill()
             else:
@@ -112,7 +123,7 @@ class Cluster:
 
     def addresses(self) -> list[str]:
         """Return where to reach the agents that should be alive."""
-        return [one.address for one in (*self.servers.values(), self.edge) if one.alive]
+        return [one.address for one in self.agents if one.alive]
 
     def states(self) -> list[ServerState]:
         """Return the state of each server."""
@@ -133,11 +144,20 @@ class Cluster:
                 return leader
             await self._noted.wait()
 
-    def announce_page(self) -> None:
-        """Show the address of a follower's web page, which outlives the leader."""
-        follower = next(one for one in self.servers.values() if one is not self.leader())
-        self.scene.agent, http = follower.address, follower.http
-        self.scene.page = f"http://{http}/ui/"
+    async def confirm_leader(self) -> AgentProcess:
+        """Return the server that says now that it leads; the polled states may be out of date."""
+        while True:
+            leader = await self.wait_leader()
+            with contextlib.suppress(catalog.CatalogError, OSError):
+                async with catalog.connect(leader.address) as client:
+                    self._note(leader, await client.ask(Info()))
+                if leader is self.leader():
+                    return leader
+            await trio.sleep(LOOK_SECONDS)
+
+    def announce_page(self, agent: AgentProcess) -> None:
+        """Show the address of the web page of an agent that will not be killed."""
+        self.scene.agent, self.scene.page = agent.address, f"http://{agent.http}/ui/"
         self.scene.tell(f"web page: {self.scene.page}")
 
     async def wait_edge(self) -> None:
@@ -178,9 +198,8 @@ class Cluster:
 
     async def _plan(self) -> None:
         joins: list[str] = []  # each joins those before it; later they remember each other
-        for number in range(1, self.size + 2):
-            server = number <= self.size
-            name = f"s{number}" if server else "edge"
+        for local_name in (*(f"s{number + 1}" for number in range(self.size)), *self.client_names):
+            name, server = local_name, local_name not in self.client_names
             address = free_address()
             arguments = ["agent", "--name", name, "--bind", address, *joins]
             arguments += ["--cluster", self.name]
@@ -191,8 +210,9 @@ class Cluster:
             if server:
                 arguments += ["--server", "--bootstrap-expect", str(self.size)]
                 arguments += ["--data-dir", str(self.supervisor.directory / name)]
-                http = free_address()
-                arguments += ["--http", http, "--ui"]
-                self.servers[name] = AgentProcess(name, address, tuple(arguments), http=http)
+            http = free_address()
+            agent = AgentProcess(name, address, (*arguments, "--http", http, "--ui"), http=http)
+            if server:
+                self.servers[name] = agent
             else:
-                self.edge = AgentProcess(name, address, tuple(arguments))
+                self.clients[local_name] = agent

@@ -23,7 +23,7 @@ from catalog_agent.demo.panel import choose
 from catalog_agent.demo.partition_story import PartitionStory
 from catalog_agent.demo.processes import ChildDied, Supervisor
 from catalog_agent.demo.scene import Scene, Summary
-from catalog_agent.demo.story import Story
+from catalog_agent.demo.story import CLIENTS, Story
 from catalog_agent.demo.wan_story import WanStory
 from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
 from quorumkit.errors import first_error
@@ -97,7 +97,7 @@ async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
                 sizes = options.datacenters, options.servers
                 await WanStory(scene, supervisor, nursery, *sizes, options.seconds).play()
             else:
-                cluster = Cluster(supervisor, scene, options.servers)
+                cluster = Cluster(supervisor, scene, options.servers, client_names=CLIENTS)
                 await Story(scene, cluster, nursery, options.seconds).play()
             if options.stay and not scene.summary.failed:
                 scope.deadline = inf

@@ -25,6 +25,8 @@ RECOVER_SECONDS = 60.0
 """The time limit for each recovery, except from a node failure."""
 NODE_SECONDS = 90.0
 """The time limit for detecting a node failure. With few members a suspicion lasts longer."""
+CLIENTS = ("app", "edge")
+"""The client agents. The first one is never killed; any server may be, because any may lead."""
 WRITERS = 8
 CALLS = 20
 """Calls that the consumer must still get answered after the last kill."""
@@ -46,6 +48,7 @@ class Story:
     providers: dict[str, tuple[AgentProcess, Child]] = field(factory=dict)
     """The providers, each with the agent at which it is registered."""
     old_leader: AgentProcess = field(init=False)
+    """The server that was killed."""
 
     async def play(self) -> None:
         """Go through all phases.
@@ -77,12 +80,12 @@ class Story:
             for agent in cluster.servers.values():
                 self.nursery.start_soon(cluster.observe, agent)
             where = ", ".join(one.address for one in cluster.servers.values())
-            scene.tell(f"{cluster.size} servers started: {where}; client agent {cluster.edge.name}")
-            self.old_leader = await cluster.wait_leader()
-            scene.summary.leader_before = self.old_leader.name
-            term = scene.servers[self.old_leader.name].term
-            scene.tell(f"{self.old_leader.name} leads, in term {term}", "good")
-            cluster.announce_page()
+            scene.tell(
+                f"{cluster.size} servers started: {where}; client agents {', '.join(CLIENTS)}"
+            )
+            leader = scene.summary.leader_before = (await cluster.wait_leader()).name
+            scene.tell(f"{leader} leads, in term {scene.servers[leader].term}", "good")
+            cluster.announce_page(cluster.clients["app"])
             await cluster.wait_edge()
             return
         what = "leader" if scene.summary.leader_before is None else "answer from the client agent"
@@ -90,8 +93,8 @@ class Story:
 
     async def _start_services(self) -> None:
         scene, cluster = self.scene, self.cluster
-        followers = [one for one in cluster.servers.values() if one is not self.old_leader]
-        places = [*followers[:2], cluster.edge, cluster.edge]
+        app = cluster.clients["app"]
+        places = [app, app, cluster.edge, cluster.edge]
         for number, agent in enumerate(places, 1):
             name = f"words-{number}"
             child = cluster.supervisor.start(
@@ -99,7 +102,7 @@ class Story:
             )
             self.providers[name] = (agent, child)
         self.monitor = ConsumerMonitor(scene.consumer)
-        self.monitor.start(cluster.supervisor, self.nursery, "--agent", followers[0].address)
+        self.monitor.start(cluster.supervisor, self.nursery, "--agent", app.address)
         with trio.move_on_after(START_SECONDS):
             await self.monitor.wait_list(has=frozenset(self.providers))
             scene.tell(f"the consumer found {', '.join(self.providers)} and calls them", "good")
@@ -125,9 +128,14 @@ class Story:
     # Failures.
 
     async def _kill_leader(self) -> None:
-        scene, old = self.scene, self.old_leader
-        scene.tell(f"SIGKILL to the leader, {old.name}", "kill")
+        scene = self.scene
+        with trio.move_on_after(RECOVER_SECONDS) as waited:
+            old = self.old_leader = await self.cluster.confirm_leader()
+        if waited.cancelled_caught:
+            raise Failure(f"no server has led within {RECOVER_SECONDS:.0f} s, so none was killed")
         self.cluster.kill(old)
+        scene.summary.leader_before = old.name
+        scene.tell(f"SIGKILL to the leader, {old.name}", "kill")
         killed = trio.current_time()
         scene.summary.failover_s = await scene.within(
             RECOVER_SECONDS,

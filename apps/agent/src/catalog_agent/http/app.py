@@ -7,10 +7,11 @@ soon as its client disconnects.
 from __future__ import annotations
 
 import logging
+import posixpath
 import re
 from functools import lru_cache
 from typing import Final
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, quote
 
 import trio
 from attrs import evolve
@@ -243,10 +244,13 @@ class App:
     def _find(self, scope: Scope, receive: Receive) -> tuple[Handler, Call] | Response:
         """Return the handler of a request with its argument, or the response if there is none."""
         path, method = scope["path"].removeprefix(scope.get("root_path", "")), scope["method"]
+        raw = scope.get("raw_path") or quote(scope["path"]).encode()
+        if (b"//" in raw or b"/." in raw) and (clean := _cleaned(raw)) != raw:
+            return _redirect(clean, scope)
         match = self._paths.fullmatch(path)
         if match is None or (group := match.lastindex) is None:
-            if path == "/v1/kv":  # as in `curl -L .../v1/kv?recurse`
-                return Response(status=301, headers={b"location": b"kv/?" + scope["query_string"]})
+            if self._paths.fullmatch(f"{path}/"):  # as in `curl -L .../v1/kv?recurse`
+                return _redirect(raw + b"/", scope)
             return self._pages.respond(path, scope)
         handlers, name, is_local = self._routes[group - 1]
         if (handler := handlers.get(method)) is None:
@@ -306,6 +310,28 @@ class App:
             await self._respond(handler, call, send)
             await take_turn()  # first the others that the same change has woken get their responses
             nursery.cancel_scope.cancel()
+
+
+def _cleaned(path: bytes) -> bytes:
+    """Return a path without repeated slashes, `.` and `..`, as Consul's router does."""
+    clean = posixpath.normpath(b"/" + path.lstrip(b"/"))
+    return clean + b"/" if path.endswith(b"/") and clean != b"/" else clean
+
+
+def _redirect(path: bytes, scope: Scope) -> Response:
+    """Send the client to the path that it probably means.
+
+    Consul answers 301 to all methods, after which many clients repeat a write as a read or without
+    its body. 308 keeps both. A deletion is refused, because `kv/app/$EMPTY/?recurse` would become
+    `kv/app/?recurse`.
+    """
+    target = quote(path, safe="/%:@!$&'()*+,;=")
+    if scope["method"] == "DELETE":
+        text = f"The path is not in its plain form, {target}; nothing was deleted: correct it"
+        return error_response(HttpError(400, text))
+    location = b"?".join(filter(None, (target.encode(), scope["query_string"])))
+    status = 301 if scope["method"] in ("GET", "HEAD") else 308
+    return Response(status=status, headers={b"location": location})
 
 
 async def _without_request(scope: Scope, receive: Receive, send: Send) -> None:
