@@ -78,14 +78,15 @@ def test_a_raft_server_is_refused(refused_release):
         messages.WIRE["raft-hello"].decode(greeting(refused_release, "raft-hello"))
 
 
-async def test_a_client_is_refused(refused_release, nursery, monkeypatch):
-    """The server tells it which end to upgrade."""
+async def test_a_client_is_refused(refused_release, nursery, monkeypatch, caplog):
+    """Its messages have another encoding, so it is sent to the server's log for the reason."""
     monkeypatch.setattr(channel, "_HELLO", greeting(refused_release, "client"))
     servers = Servers(nursery)
     await servers.start("a")
-    with pytest.raises(quorum.Unavailable, match=r"speaks version 1 of .* upgrade the client"):
+    with pytest.raises(quorum.Unavailable, match="see the server's log"):
         async with quorum.connect([servers.at["a"]], timeout=2) as client:
             await client.read(App.get)
+    assert "if its sender runs quorumkit 0.2, upgrade that" in caplog.text
 
 
 async def test_a_catalog_agent_is_refused(refused_release, nursery, monkeypatch):

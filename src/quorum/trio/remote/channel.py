@@ -202,7 +202,8 @@ class Channel:
             (body,) = await connection.receive()
         except (OSError, ValueError) as error:
             raise ConnectionError(
-                "it refused this client: check the TLS settings, and see the server's log"
+                "it refused this client: check the TLS settings, and see the server's log. A "
+                "server of quorumkit 0.2 refuses all later clients"
             ) from error
         self.learn(_read_hello(protocol.unpack(body)))
 
