@@ -19,7 +19,7 @@ from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.from_threads import ThreadCallers, open_facade
 from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Ended
-from quorumkit.system import register_at_fork
+from quorumkit.system import PerProcess
 
 
 class ServerFacade(Facade[C, Server]):
@@ -98,7 +98,7 @@ class ClientFacade(Facade[C, Client]):
     def _in_this_process(self) -> tuple[C, Client]:
         callers, client = self._opened
         if self._current[0].portal.is_inherited and callers.opening in OPEN:
-            new = _RECONNECTIONS.get(callers.opening, client)
+            new = _RECONNECTIONS.get().connect(callers.opening, client)
             self._current = (
                 type(callers)(new.callers.portal, make_error, [callers.opening]),
                 client._same_part_of(new.inner),  # noqa: SLF001 - its facade
@@ -109,7 +109,7 @@ class ClientFacade(Facade[C, Client]):
         """Close the connection of a forked process; return False if this process is none."""
         callers, _ = self._opened
         if callers.portal.is_inherited:
-            _RECONNECTIONS.close(callers.opening)
+            _RECONNECTIONS.get().close(callers.opening)
         return callers.portal.is_inherited
 
 
@@ -117,10 +117,10 @@ class _Reconnections:
     """The connection of this process for each client that it has inherited. Its parts share it."""
 
     def __init__(self) -> None:
-        self._forget()
-        register_at_fork(after_in_child=self._forget)
+        self._lock = Lock()
+        self._clients: dict[object, Facade[ThreadCallers, Client]] = {}
 
-    def get(self, opening: object, inherited: Client) -> Facade[ThreadCallers, Client]:
+    def connect(self, opening: object, inherited: Client) -> Facade[ThreadCallers, Client]:
         with self._lock:
             if opening not in self._clients:
                 manager = inherited._connect_again()  # noqa: SLF001 - its facade
@@ -133,12 +133,8 @@ class _Reconnections:
             if opening in self._clients:
                 self._clients.pop(opening).callers.opening.close()
 
-    def _forget(self) -> None:
-        self._lock = Lock()
-        self._clients: dict[object, Facade[ThreadCallers, Client]] = {}
 
-
-_RECONNECTIONS: Final = _Reconnections()
+_RECONNECTIONS: Final = PerProcess(_Reconnections)
 
 
 def make_error(error: Ended) -> Stopped:

@@ -17,7 +17,7 @@ from math import inf
 from pathlib import Path
 from threading import Lock
 from time import monotonic
-from typing import Final
+from typing import Final, Generic, TypeVar
 
 import trio
 
@@ -25,6 +25,8 @@ try:
     import fcntl
 except ImportError:  # Windows
     fcntl = None  # type: ignore[assignment]
+
+T = TypeVar("T")
 
 IS_WINDOWS: Final = sys.platform == "win32"
 
@@ -247,10 +249,23 @@ def direct_socket(stream: trio.abc.Stream) -> trio.socket.SocketType | None:
 # Processes and threads.
 
 
-def register_at_fork(**handlers: Callable[[], object]) -> None:
-    """See `os.register_at_fork`. A system without `fork` never calls the handlers."""
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(**handlers)
+class PerProcess(Generic[T]):
+    """A value that each process makes for itself, at its first use.
+
+    It depends on no `os.register_at_fork`, because a program that forks in C, like uWSGI, does not
+    call those hooks.
+    """
+
+    def __init__(self, make: Callable[[], T]) -> None:
+        self._make = make
+        self._values: dict[int, T] = {}
+
+    def get(self) -> T:
+        """Return the value of this process. Any thread may call this."""
+        process = os.getpid()
+        if process not in self._values:
+            self._values.setdefault(process, self._make())
+        return self._values[process]
 
 
 def acquire(lock: Lock, seconds: float) -> bool:

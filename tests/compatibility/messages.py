@@ -65,7 +65,7 @@ CLIENT = [
     [0, "hello", *protocol.VERSIONS],
     [0, None, [*protocol.VERSIONS, MEMBERS.to_bytes()]],
     [1, "propose", b"envelope"],
-    [2, "read", b"query", b"", False],
+    [2, "read", b"query", b"", False, bytes(protocol.READ_ID_BYTES)],
     [2, "Unavailable", "no leader"],
 ]
 

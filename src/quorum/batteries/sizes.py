@@ -15,7 +15,10 @@ from functools import cache
 from typing import Any, Final
 
 import attrs
+import cbor2
 
+from quorum.machine.local_errors import raise_if_local
+from quorum.objects.conversion import Form
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import is_model
@@ -67,7 +70,21 @@ def _measure(value: Any) -> tuple[int, int]:
                         size, records = size + VALUE_BYTES + len(name) + contents, records + inner
                 elif default is _REQUIRED or item != default:
                     values += (name, item)
+        elif value is not None and not isinstance(value, float):
+            size += _encoded_size(value)
     return size, records
+
+
+def _encoded_size(value: Any) -> int:
+    """Return the bytes of a value without parts, such as a date, a path, a URL or a secret."""
+    try:
+        return len(cbor2.dumps(_form_of(type(value)).plain(value)))
+    except Exception as error:  # noqa: BLE001 - it can be in no command and in no result
+        raise_if_local(error)
+        return 0
+
+
+_form_of: Final = cache(Form)
 
 
 @cache

@@ -16,18 +16,20 @@ from quorumkit.strict_cbor import NoTags
 DEPTH_MAX: Final = 32
 """The maximum nesting depth of containers."""
 
-_TUPLE, _FAILED, _WITHOUT_RESULT = 60, 58, 59
+TUPLE_TAG: Final = 60
+"""The CBOR tag of a tuple. Like those of the failures, it is our own."""
+_FAILED, _WITHOUT_RESULT = 58, 59
 _POSITIVE_BIGNUM, _NEGATIVE_BIGNUM = 2, 3
 
 _ENCODERS: Final[dict[type, Any]] = {
-    tuple: lambda out, it: out.encode_semantic(_TUPLE, list(it)),
+    tuple: lambda out, it: out.encode_semantic(TUPLE_TAG, list(it)),
     Failed: lambda out, it: out.encode_semantic(_FAILED, [it.reason, it.details]),
     WithoutResult: lambda out, it: out.encode_semantic(_WITHOUT_RESULT, it.reason),
 }
 
 _DECODERS: Final = NoTags(
     {
-        _TUPLE: lambda items, _: tuple(items),
+        TUPLE_TAG: lambda items, _: tuple(items),
         _FAILED: lambda fields, _: Failed(*fields),
         _WITHOUT_RESULT: lambda reason, _: WithoutResult(reason),
         _POSITIVE_BIGNUM: lambda data, _: int.from_bytes(data),

@@ -7,12 +7,16 @@ a class does not know is refused, not skipped.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
+from fractions import Fraction
+from functools import cache
 from heapq import merge
 from itertools import islice
+from pathlib import PurePath, PurePosixPath, PureWindowsPath
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
@@ -25,7 +29,8 @@ from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.hooks import Hooks
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
-from quorum.objects.records import as_key, field_hints
+from quorum.objects.records import as_key, field_hints, meaning_of
+from quorum.objects.tuples import UntypedTuple
 from quorum.objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
 T = TypeVar("T")
@@ -67,17 +72,29 @@ def _hooks(kind: Any) -> Hooks:
 
 
 def _check_parts(kind: Any, seen: set[Any]) -> None:
-    """Look up the hooks that models and unions would look up only at their first use."""
+    """Look up the hooks that models, unions and aliases would look up only at their first use."""
     origin, parts = get_origin(kind) or kind, list(get_args(kind))
     if origin in (Annotated, Literal):
         parts = parts[:1] if origin is Annotated else []
+    elif _is_alias(kind):
+        parts = [] if kind in seen else [meaning_of(kind)]
+        seen.add(kind)
     elif isinstance(origin, type) and field_names(origin) and origin not in seen:
         seen.add(origin)
         parts += field_hints(origin).values()
     for part in parts:
         _check_parts(part, seen)
-        if is_model(kind) or (needs_hooks(kind) and part is not NoneType):
+        if is_model(kind) or _is_alias(kind) or (needs_hooks(kind) and part is not NoneType):
             _hooks(part)
+
+
+def _is_alias(kind: Any) -> bool:
+    return meaning_of(kind) is not kind
+
+
+def _alias_hooks(kind: Any) -> Hooks:
+    hooks = cache(lambda: _hooks(meaning_of(kind)))  # not before, because it may refer to itself
+    return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
 
 
 class _Converter(Cbor2Converter):
@@ -111,7 +128,9 @@ def _has_unhashable_keys(kind: Any) -> bool:
     def is_unhashable(key: Any) -> bool:
         origin = get_origin(key) or key
         is_record = isinstance(origin, type) and field_names(origin) is not None
-        return is_record or origin is frozenset or any(map(is_unhashable, get_args(key)))
+        if is_record or origin is frozenset:
+            return True
+        return needs_hooks(meaning_of(key)) or any(map(is_unhashable, get_args(key)))
 
     return get_origin(kind) is dict and any(map(is_unhashable, get_args(kind)[:1]))
 
@@ -175,8 +194,17 @@ _STANDARD_TYPES: Final[dict[type, Hooks]] = {
         lambda value: (value.isoformat(), value.fold),
         lambda plain: time.fromisoformat(plain[0]).replace(fold=plain[1]),
     ),
+    complex: Hooks(lambda value: (value.real, value.imag), lambda plain: complex(*plain)),
+    Fraction: Hooks(lambda value: value.as_integer_ratio(), lambda plain: Fraction(*plain)),
+    re.Pattern: Hooks(lambda it: (it.pattern, int(it.flags)), lambda plain: re.compile(*plain)),
+    **{kind: Hooks(str, kind) for kind in (PurePath, PurePosixPath, PureWindowsPath)},
+    bytearray: Hooks(bytes, bytearray),
     **{kind: _native(kind) for kind in NATIVE_TYPES},
 }
+
+
+def _standard_hooks(kind: Any) -> Any:
+    return _STANDARD_TYPES.get(get_origin(kind) or kind)
 
 
 def _register(
@@ -198,13 +226,18 @@ def _converter() -> Cbor2Converter:
     converter.register_structure_hook_func(_is_variable, lambda value, _: value)
     converter.register_unstructure_hook_func(_is_variable, converter.unstructure)
     converter.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
+    converter.register_unstructure_hook_func(
+        lambda kind: kind is tuple, lambda value: UntypedTuple(map(converter.unstructure, value))
+    )
     converter.register_unstructure_hook(datetime, _plain_datetime)
     converter.register_structure_hook(datetime, _typed_datetime)
     converter.register_structure_hook(int, _number)
     converter.register_structure_hook(float, _number)
-    _register(converter, _STANDARD_TYPES.__contains__, _STANDARD_TYPES.__getitem__)
+    converter.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
+    _register(converter, lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
     _register(converter, is_field_type, lambda kind: field_type_hooks(kind, _hooks))
     _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))
+    _register(converter, _is_alias, _alias_hooks)
     _register(converter, needs_hooks, lambda kind: union_hooks(kind, _hooks))
     return converter
 

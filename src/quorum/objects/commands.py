@@ -2,7 +2,7 @@
 
 A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
 annotations say. Arguments are encoded and decoded once before they are proposed, and the caller
-gets an error if that changes them. Results are serialized in the same way.
+gets an error if that changes them. Results are checked in the same way, where they are made.
 
 Logs outlive releases, so names must be stable. A new command or argument has a version, and is
 refused until the cluster has switched to it (`Server.upgrade`). So no server receives a command
@@ -32,13 +32,13 @@ import cbor2
 from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.local_errors import raise_if_local
-from quorum.machine.state_machine import WithoutResult
 from quorum.objects.conversion import TYPES_ADVICE, Form
-from quorum.objects.object_graph import SCALARS, difference, is_deeper
+from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
 from quorum.objects.shared_objects import share, shared_places
 from quorum.objects.translation import Translator
+from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -251,7 +251,7 @@ class Command:
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
         try:
-            return self._typed_result(cbor2.loads(data))
+            return self._typed_result(loads_with_tuples(data))
         except Exception as error:
             raise AppliedWithoutResult(
                 f"{self} was applied, but its result does not match its return annotation, "
@@ -285,16 +285,25 @@ class Command:
             share(typed, plain[_SHARED])
         return typed
 
-    def encode_result(self, result: Any) -> bytes | WithoutResult:
-        """Encode the result, or return `WithoutResult` if it cannot be serialized."""
+    def plain_result(self, result: Any) -> Any:
+        """Convert the result; raise TypeError unless the caller would get it unchanged."""
+        form = self._result
+        if form.is_plain(result):
+            return result
         try:
-            return cbor2.dumps(self._result.plain(result))
-        except Exception as error:  # noqa: BLE001 - the text must be the same on every replica
+            plain = form.plain(result)
+            arrives = form.typed(loads_with_tuples(dumps_with_tuples(plain)))
+            found = difference(result, arrives, DEPTH_MAX)
+        except Exception as error:  # noqa: BLE001 - reported as a TypeError
             if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
                 raise_if_local(error)
-            kind = type(result).__name__
-            text = f"{self} was applied, but its result, of type {kind}, cannot be serialized"
-            return WithoutResult(text)
+            found = "", f"cannot be serialized, {error!r:.200}"
+        if found:
+            raise TypeError(
+                f"{self}: `result{found[0]:.80}` {found[1]}: return what its annotation says, or "
+                f"correct the annotation"
+            )
+        return plain
 
 
 def _too_new(what: str, since: int, version: int) -> str:

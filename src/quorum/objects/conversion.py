@@ -42,10 +42,16 @@ class Form:
         self.typed = hooks.typed
         """Converts a decoded CBOR value to this type."""
 
+    def is_plain(self, value: Any) -> bool:
+        """Return True for a scalar of exactly this type, which needs no conversion and no check."""
+        kind = value.__class__
+        if kind is self._kind:
+            return kind in _PLAIN_TYPES or (kind is str and value.isascii())
+        return value is None and self._kind is None
+
     def arrives(self, value: Any) -> Any:
         """Return the value after encoding and decoding it."""
-        kind = value.__class__
-        if kind is self._kind and (kind in _PLAIN_TYPES or (kind is str and value.isascii())):
+        if self.is_plain(value):
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
 
@@ -58,7 +64,7 @@ def register_type(
 ) -> None:
     """Add a class to the types of arguments, results and fields, with a pair of cattrs hooks.
 
-        register_type(Fraction, str, str, Fraction)
+        register_type(ZoneInfo, str, str, ZoneInfo)
 
     Call it on servers and clients before the class is used, best in the module of the replicated
     class. Logs and snapshots contain the stored values, so later releases must still read them.

@@ -8,9 +8,11 @@ is not called.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import sys
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
+from operator import attrgetter
 from types import new_class
 from typing import Any, Final
 
@@ -20,6 +22,7 @@ from quorum.errors import CommandFailed, QuorumError
 from quorum.machine.local_errors import describe, raise_if_local
 from quorum.machine.state_machine import Failed
 from quorum.objects.object_graph import difference, field_names, has_more_values, is_deeper
+from quorum.objects.tuples import TUPLE_ENCODERS, loads_with_tuples
 
 VALUES_MAX: Final = 256
 """The values in one argument or attribute; 1 KiB of text counts as one. Larger ones stay behind."""
@@ -43,22 +46,45 @@ def details_of(error: Exception) -> bytes:
     attributes = {name: getattr(error, name, None) for name in names if not name.startswith("__")}
     args = error.args if all(map(_arrives, error.args)) else ()
     kept = {name: value for name, value in attributes.items() if _arrives(value)}
-    return cbor2.dumps([classes, args, kept])
+    return cbor2.dumps([classes, args, kept], encoders=_ENCODERS)
 
 
 def as_own_type(failed: CommandFailed) -> CommandFailed:
     """Return the error as an instance of the method's exception, or of its nearest known base."""
     if not failed.details:
         return failed
-    classes, args, attributes = cbor2.loads(failed.details)
+    classes, args, attributes = loads_with_tuples(failed.details)
     for kind in reversed(_find(classes)):
         with suppress(TypeError, AttributeError):  # not every class can have subclasses
             combined = _combined(kind)
             error: CommandFailed = combined.__new__(combined)
-            for name, value in {**attributes, "args": tuple(args), "_reason": str(failed)}.items():
-                object.__setattr__(error, name, value)
-            return error
+            own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}
+            return _with_attributes(error, attributes | own)
     return failed
+
+
+def _with_attributes(error: CommandFailed, attributes: Mapping[str, Any]) -> CommandFailed:
+    for name, value in attributes.items():
+        object.__setattr__(error, name, value)  # the class may be frozen
+    return error
+
+
+def _reduce(error: Any) -> tuple[Any, ...]:
+    """Tell `pickle` and `copy` to make the error again, as after the network."""
+    classes = [kind for kind in type(error).__mro__ if _is_importable(kind)]
+    return _rebuild, (classes, {**vars(error), "args": error.args})
+
+
+def _rebuild(_imported: object, attributes: Mapping[str, Any]) -> CommandFailed:
+    """Return a copy of an error. To read the first argument, `pickle` has imported its classes."""
+    failed = CommandFailed(attributes["_reason"], details=attributes["_encoded"])
+    return _with_attributes(as_own_type(failed), attributes)
+
+
+def _is_importable(kind: type) -> bool:
+    with suppress(AttributeError):
+        return attrgetter(kind.__qualname__)(sys.modules.get(kind.__module__)) is kind
+    return False
 
 
 def _arrives(value: Any) -> bool:
@@ -66,7 +92,7 @@ def _arrives(value: Any) -> bool:
     try:
         if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
             return False
-        copy = cbor2.loads(cbor2.dumps(value, encoders={set: _refuse, frozenset: _refuse}))
+        copy = loads_with_tuples(cbor2.dumps(value, encoders=_ENCODERS))
         return difference(value, copy, _DEPTH_MAX) is None
     except Exception as error:  # noqa: BLE001 - the value stays behind
         raise_if_local(error)
@@ -75,6 +101,9 @@ def _arrives(value: Any) -> bool:
 
 def _refuse(*_: object) -> None:
     raise TypeError("the order of a set differs between servers")
+
+
+_ENCODERS: Final = {**TUPLE_ENCODERS, set: _refuse, frozenset: _refuse}
 
 
 def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
@@ -99,6 +128,7 @@ def _combined(kind: type[Exception]) -> Any:
         "__module__": kind.__module__,
         "__str__": lambda self: self._reason,
         "__repr__": lambda self: f"CommandFailed({self._reason!r})",
-        "__reduce__": lambda self: (CommandFailed, (self._reason,)),
+        "__reduce__": _reduce,
+        "__reduce_ex__": lambda self, _: _reduce(self),
     }
     return new_class(kind.__name__, (kind, CommandFailed), {}, lambda body: body.update(namespace))

@@ -20,6 +20,9 @@ from quorum.objects.pydantic_models import is_model, model_types
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
 
+DEPTH_MAX: Final = 200
+"""Levels of nesting in a state or a result. More come too close to Python's recursion limit."""
+
 _SEQUENCES: Final = (list, tuple, deque)
 _DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
 

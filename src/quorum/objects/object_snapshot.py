@@ -11,16 +11,13 @@ import cbor2
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.conversion import Form
-from quorum.objects.object_graph import difference, field_names
+from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.pydantic_models import is_model, model_types, values_only
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
 from quorum.objects.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.objects.shared_objects import name_of, share, shared_places
 from quorum.objects.translation import Untranslatable
-
-STATE_DEPTH_MAX: Final = 200
-"""Levels of nesting in a state. Deeper ones come too close to Python's recursion limit."""
 
 _SCHEMA_KEY: Final = ""
 """The key of the schema in force among the fields of a snapshot. No field has this name."""
@@ -116,7 +113,7 @@ class ObjectSnapshots:
         except Exception as error:
             place = self._failing_field(state)
             raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
-        if found := difference(state, copy, STATE_DEPTH_MAX):
+        if found := difference(state, copy, DEPTH_MAX):
             raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
         if shared and (kept := shared_places(copy)) != shared:
             one, other, *_ = next(

@@ -11,9 +11,19 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import datetime
+from datetime import date, datetime
+from enum import Enum, EnumType
 from functools import cache, partial
-from typing import Any, Final
+from ipaddress import (
+    IPv4Address,
+    IPv4Interface,
+    IPv4Network,
+    IPv6Address,
+    IPv6Interface,
+    IPv6Network,
+)
+from types import UnionType
+from typing import Annotated, Any, Final, Literal, Optional, Union, get_args, get_origin
 
 from quorum.objects.hooks import Hooks
 
@@ -22,6 +32,17 @@ _EXTRA: Final = "__pydantic_extra__"
 
 GIVEN: Final = "*"
 """The key for the optional fields in `model_fields_set`, which `exclude_unset` depends on."""
+
+_CHECKED_TYPES: Final[dict[str, Any]] = {
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+    "EmailStr": str,
+    "Json": Any,
+    "IPvAnyAddress": IPv4Address | IPv6Address,
+    "IPvAnyInterface": IPv4Interface | IPv6Interface,
+    "IPvAnyNetwork": IPv4Network | IPv6Network,
+}
+"""Classes of pydantic that only check a value, each with the type that the value has."""
 
 _writes_given: ContextVar[bool] = ContextVar("writes_given", default=True)
 
@@ -45,10 +66,32 @@ def is_model(kind: Any) -> bool:
 def model_types(kind: Any) -> dict[str, Any]:
     """Return the type of each field."""
     kind.model_rebuild(raise_errors=False)  # resolves annotations that are strings
-    types = {name: field.annotation for name, field in kind.model_fields.items()}
+    types = {name: _stored_type(kind, field) for name, field in kind.model_fields.items()}
     if kind.model_config.get("extra") == "allow":
         types[_EXTRA] = dict[str, Any]
     return types
+
+
+def _stored_type(kind: Any, field: Any) -> Any:
+    """Return the type of the values that a field really has, which its annotation may not admit."""
+    annotation = field.annotation
+    if kind.model_config.get("use_enum_values"):
+        annotation = _with_enum_values(annotation)
+    if field.default is None and annotation is not Any:  # defaults are not validated
+        return Optional[annotation]  # noqa: UP045 - not every annotation has `|`
+    return annotation
+
+
+def _with_enum_values(kind: Any) -> Any:
+    """Return an annotation in which each enum also admits the values of its members."""
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Literal or isinstance(kind, EnumType):
+        members = [each for each in arguments or kind if isinstance(each, Enum)]
+        return Union[(kind, *dict.fromkeys(type(each.value) for each in members))]
+    if origin is Annotated:
+        return _with_enum_values(arguments[0])
+    parts = tuple(map(_with_enum_values, arguments))
+    return kind if parts == arguments else (Union if origin is UnionType else origin)[parts]
 
 
 def model_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
@@ -86,20 +129,56 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     return Hooks(to_plain, to_typed)
 
 
+def is_json_value(kind: Any) -> bool:
+    """Return whether this is pydantic's `JsonValue`, whose values are all plain."""
+    pydantic = sys.modules.get("pydantic")
+    return pydantic is not None and kind is pydantic.JsonValue
+
+
+def checked_type(kind: type) -> Any:
+    """Return the type of the values that a class like `EmailStr` checks; else the class itself."""
+    return _CHECKED_TYPES.get(kind.__name__, kind) if _is_pydantics(kind) else kind
+
+
 def is_field_type(kind: Any) -> bool:
-    """Return whether this is one of pydantic's own types for fields, such as `HttpUrl`."""
-    is_pydantics = isinstance(kind, type) and kind.__module__.startswith("pydantic")
-    return is_pydantics and not is_model(kind)
+    """Return whether this is a class that wraps a secret or a text, such as `HttpUrl`."""
+    kind = get_origin(kind) or kind
+    return (
+        isinstance(kind, type)
+        and any(map(_is_pydantics, kind.__mro__))
+        and checked_type(kind) is kind
+        and not is_model(kind)
+        and not issubclass(kind, int | str)  # like `ByteSize`; cattrs converts these
+    )
 
 
 def field_type_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
-    """Return the conversions of such a type. Some, like `EmailStr`, only check a plain value."""
-    if kind.__name__.endswith("Datetime"):  # like `NaiveDatetime`; CBOR needs a time zone
-        return hooks_of(datetime)
+    """Return the conversions of such a class. A value becomes a tuple with its content."""
+    origin = get_origin(kind) or kind
+    bases = (kind, *getattr(origin, "__orig_bases__", ()))  # `Secret[date]`, or a subclass of it
+    content = hooks_of(next((each for base in bases for each in get_args(base)), Any))
 
     def to_plain(value: Any) -> Any:
-        if not isinstance(value, kind):
+        if not isinstance(value, origin):  # a default, which is not validated
             return value
-        return (value.get_secret_value() if hasattr(value, "get_secret_value") else str(value),)
+        return (content.plain(content_of(value)),)
 
-    return Hooks(to_plain, lambda plain: kind(*plain) if isinstance(plain, list | tuple) else plain)
+    def to_typed(plain: Any) -> Any:
+        if not isinstance(plain, list | tuple):
+            return plain
+        if origin.__name__ == "NameEmail":
+            return origin(*plain[0])
+        return origin(content.typed(*plain))
+
+    return Hooks(to_plain, to_typed)
+
+
+def content_of(value: Any) -> Any:
+    """Return the secret or the text in an object of such a class."""
+    if type(value).__name__ == "NameEmail":
+        return [value.name, value.email]
+    return value.get_secret_value() if hasattr(value, "get_secret_value") else str(value)
+
+
+def _is_pydantics(kind: type) -> bool:
+    return kind.__module__.startswith("pydantic")

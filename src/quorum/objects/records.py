@@ -5,12 +5,19 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar, get_origin, get_type_hints, is_typeddict
+from typing import Any, NewType, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
 import cbor2
 
-from quorum.objects.pydantic_models import is_model, model_defaults, model_types
+from quorum.objects.pydantic_models import (
+    checked_type,
+    is_json_value,
+    is_model,
+    model_defaults,
+    model_types,
+)
+from quorum.objects.tuples import UntypedTuple
 
 
 def field_hints(kind: Any) -> dict[str, Any]:
@@ -52,6 +59,30 @@ def _dataclass_default(field: Any) -> Callable[[], Any] | None:
     return factory
 
 
+def is_typeddict(kind: Any) -> bool:
+    """Return whether this is a `TypedDict`, also of `typing_extensions`, which pydantic demands."""
+    return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__required_keys__")
+
+
+def meaning_of(kind: Any) -> Any:
+    """Return the type that a `NewType` or an alias stands for, or else the given one."""
+    if isinstance(kind, type):
+        return checked_type(kind)
+    if is_json_value(kind):
+        return Any
+    origin = get_origin(kind) or kind
+    if type(origin).__name__ == "TypeAliasType":  # of `typing` or of `typing_extensions`
+        held = dict(zip(origin.__type_params__, get_args(kind), strict=False))
+        return filled(_resolved(origin.__value__, origin.__module__), held)
+    return kind.__supertype__ if isinstance(kind, NewType) else kind
+
+
+def _resolved(kind: Any, module: str) -> Any:
+    """Return an annotation whose strings are evaluated in this module."""
+    holder = type("Holder", (), {"__annotations__": {"value": kind}, "__module__": module})
+    return get_type_hints(holder)["value"]
+
+
 def filled(kind: Any, held: Mapping[Any, Any]) -> Any:
     """Return the annotation with its known type variables substituted."""
     if isinstance(kind, TypeVar):
@@ -64,7 +95,7 @@ def filled(kind: Any, held: Mapping[Any, Any]) -> Any:
 
 def as_key(plain: Any) -> Any:
     """Return a converted value as CBOR decodes it in the key of a map, where it is hashable."""
-    if isinstance(plain, dict | list | tuple):
+    if isinstance(plain, dict | list | tuple) and type(plain) is not UntypedTuple:
         return cbor2.loads(cbor2.dumps(plain), immutable=True)
     return plain
 

@@ -57,6 +57,7 @@ from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
 from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.objects.translation import Untranslatable
+from quorum.objects.tuples import dumps_with_tuples
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -284,11 +285,18 @@ class Replicated(StateMachine, Generic[S]):
 
     def _encode_result(self, name: str, command: Command, result: Any) -> bytes | WithoutResult:
         """Encode a result in the schema in force if possible, since sessions store it."""
-        data = command.encode_result(result)
-        if self.schema is not None and not self.schema.is_own and isinstance(data, bytes):
+        try:
+            plain = command.plain_result(result)
+        except TypeError:  # its text may differ between replicas
+            return WithoutResult(
+                f"{command} was applied, but its result, of type {type(result).__name__}, cannot "
+                f"be serialized unchanged: return what its annotation says, or correct the "
+                f"annotation"
+            )
+        if self.schema is not None and not self.schema.is_own:
             with suppress(Untranslatable):
-                return cbor2.dumps(self.schema.write(result_key(name), cbor2.loads(data)))
-        return data
+                plain = self.schema.write(result_key(name), plain)
+        return dumps_with_tuples(plain)
 
     def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
         try:

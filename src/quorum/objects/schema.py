@@ -26,7 +26,6 @@ from typing import (
     get_args,
     get_origin,
     get_type_hints,
-    is_typeddict,
 )
 
 import attrs
@@ -35,8 +34,15 @@ import cbor2
 from quorum.objects.conversion import Form
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.object_graph import field_names
-from quorum.objects.records import constant, field_defaults, field_hints, filled
-from quorum.objects.unions import members_of, tags_of
+from quorum.objects.records import (
+    constant,
+    field_defaults,
+    field_hints,
+    filled,
+    is_typeddict,
+    meaning_of,
+)
+from quorum.objects.unions import members_of, tags_of, wrappers_of
 
 Type: TypeAlias = tuple[int, ...]
 """The positions of the nodes that a value may match: one, or the members of a union."""
@@ -124,19 +130,17 @@ class _Builder:
         origin, arguments = get_origin(kind) or kind, get_args(kind)
         if origin in (Annotated, Final):
             return self.type(arguments[0] if arguments else Any)
-        if origin in (Union, UnionType):
+        if origin in (Union, UnionType, Sequence):
             return self._union(members_of(kind))
         if origin in CUSTOM_TYPES:
             return self.type(CUSTOM_TYPES[origin].stored_as)
         if field_names(origin) is not None or is_typeddict(origin):
             return self._record(kind)
-        for attribute in ("__supertype__", "__value__"):  # NewType, and the `type` statement
-            if hasattr(kind, attribute):
-                if kind in self._records:
-                    return self._records[kind]
+        if (meant := meaning_of(kind)) is not kind:
+            if kind not in self._records:
                 self._records[kind] = self.add(Node("any"))  # in case it refers to itself
-                self._records[kind] = self.type(getattr(kind, attribute))
-                return self._records[kind]
+                self._records[kind] = self.type(meant)
+            return self._records[kind]
         return self.add(self._node(origin, arguments))
 
     def field(self, kind: Any, make_default: Callable[[], Any] | None) -> Field:
@@ -149,9 +153,21 @@ class _Builder:
         return Field(self.type(kind), UNKNOWN_DEFAULT)
 
     def _union(self, members: Sequence[Any]) -> Type:
-        tags = tags_of(members)
-        types = (self._record(one, tags[one]) if one in tags else self.type(one) for one in members)
-        return tuple(position for each in types for position in each)
+        tags, wrappers = tags_of(members), wrappers_of(members)
+        positions: Type = ()
+        for one in members:
+            if one in wrappers:
+                positions += self._wrapper(one, wrappers[one])
+            else:
+                positions += self._record(one, tags[one]) if one in tags else self.type(one)
+        return positions
+
+    def _wrapper(self, kind: Any, tag: str) -> Type:
+        """Describe a wrapped member of a union, as a record with one field."""
+        if (kind, tag) not in self._records:
+            (position,) = self._records[kind, tag] = self.add(Node("record"))
+            self.nodes[position] = Node("record", fields={tag: self.field(kind, None)})
+        return self._records[kind, tag]
 
     def _record(self, kind: Any, tag: str = "") -> Type:
         """Describe a class. Its tag in a union is one more required field."""

@@ -1,12 +1,17 @@
 """Tells the members of a union apart in encoded values.
 
 Classes are recognized by their fields, and by the values of `Literal` fields. Where that is not
-possible, the encoding has one more key, the *tag*, which contains the name of the class.
+possible, the encoding has one more key, the *tag*, which contains the name of the class. Any other
+member, such as a date beside a text, is *wrapped* if it could be mistaken: it becomes a map whose
+only key is its tag.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from datetime import time, timedelta
+from decimal import Decimal
 from enum import Enum
 from functools import cache
 from ipaddress import (
@@ -17,13 +22,16 @@ from ipaddress import (
     IPv6Interface,
     IPv6Network,
 )
-from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, get_origin
+from types import GenericAlias, NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
+import cbor2
+
+from quorum.machine.local_errors import raise_if_local
 from quorum.objects.hooks import Hooks
-from quorum.objects.object_graph import field_names
-from quorum.objects.records import field_defaults, field_hints
+from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, field_names
+from quorum.objects.records import field_defaults, field_hints, is_typeddict, meaning_of
 
 TAG_PREFIX: Final = "="
 """The beginning of a tag. No field has such a name."""
@@ -38,6 +46,11 @@ NATIVE_TYPES: Final = (
     IPv6Network,
 )
 """Types that CBOR itself encodes, and that cattrs does not know."""
+
+_SCALARS: Final = SCALARS | set(NATIVE_TYPES)
+
+_NEVER_SCALAR: Final = (list, tuple, set, frozenset, deque, Decimal, time, timedelta)
+"""Types whose encoding is never mistaken for a scalar or a class."""
 
 
 class _Record(NamedTuple):
@@ -68,11 +81,56 @@ class _Record(NamedTuple):
 
 def members_of(kind: Any) -> tuple[Any, ...]:
     """Return the members of a union; any other type is its own only member."""
-    if get_origin(kind) is Annotated:
-        return members_of(get_args(kind)[0])
-    if get_origin(kind) in (Union, UnionType):
-        return tuple(member for each in get_args(kind) for member in members_of(each))
-    return (kind,)
+    return tuple(dict.fromkeys(_members(kind)))
+
+
+def _members(kind: Any) -> Iterator[Any]:
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Annotated:
+        yield from _members(arguments[0])
+    elif origin in (Union, UnionType):
+        for each in arguments:
+            yield from _members(each)
+    elif Sequence in (origin, kind):
+        (item,) = arguments or (Any,)
+        yield from (GenericAlias(list, item), GenericAlias(tuple, (item, ...)))
+    elif (meant := meaning_of(kind)) is not kind:
+        yield from _members(meant)
+    else:
+        yield kind
+
+
+def wrappers_of(members: Sequence[Any]) -> dict[Any, str]:
+    """Return the tag of each member that is wrapped."""
+    others = [each for each in members if not _is_scalar(each) and not _is_record(each)]
+    if len(others) == 1 and not _is_mistakable(others[0], members):
+        return {}
+    twins = Counter(map(_class_of, others))
+    tags = {
+        each: TAG_PREFIX + _name_of(each if twins[_class_of(each)] > 1 else _class_of(each))
+        for each in others
+    }
+    if len(set(tags.values())) < len(tags):
+        raise TypeError(f"two members of a union have equal names: {others}")
+    return tags
+
+
+def _name_of(kind: Any) -> str:
+    """Return a name like `list[int]`. It is the same for `A | B` and `B | A`, which are equal."""
+    if get_origin(kind) in (Annotated, Union, UnionType):
+        return "|".join(sorted(map(_name_of, members_of(kind))))
+    name = getattr(_class_of(kind), "__name__", None) or repr(kind)
+    return f"{name}[{','.join(map(_name_of, get_args(kind)))}]" if get_args(kind) else name
+
+
+def _is_mistakable(member: Any, members: Sequence[Any]) -> bool:
+    """Return whether the encoding of a member may look like that of a scalar or a class."""
+    kind = _class_of(member)
+    if is_typeddict(kind) or (isinstance(kind, type) and issubclass(kind, Mapping)):
+        return any(map(_is_record, members))
+    if kind in (Any, object, *_NEVER_SCALAR) or isinstance(kind, TypeVar):
+        return False
+    return any(_is_scalar(each) and each not in (NoneType, *NATIVE_TYPES) for each in members)
 
 
 def tags_of(members: Sequence[Any]) -> dict[Any, str]:
@@ -89,43 +147,90 @@ def tags_of(members: Sequence[Any]) -> dict[Any, str]:
 
 
 def needs_hooks(kind: Any) -> bool:
-    """Return whether this is a union that is not left to cattrs."""
-    members = [each for each in members_of(kind) if each is not NoneType]
-    return (
-        get_origin(kind) in (Union, UnionType)
-        and len(members) > 1
-        and any(each in NATIVE_TYPES or _is_record(each) for each in members)
-    )
+    """Return whether this type stands for a union that is not left to cattrs."""
+    is_union = (get_origin(kind) or kind) in (Union, UnionType, Sequence)
+    return is_union and sum(each is not NoneType for each in members_of(kind)) > 1
 
 
 def union_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     """Return the conversions of a union. `hooks_of` is called at their first use."""
-    members, hooks_of = members_of(kind), cache(hooks_of)
-    records, tags = _records(members), tags_of(members)
-    by_class = {_class_of(each.member): each.member for each in records}
-    native = {each for each in members if each in (*NATIVE_TYPES, NoneType)}
-    others = tuple(each for each in members if each not in native and not _is_record(each))
+    union = _Union(kind, cache(hooks_of))
+    return Hooks(union.plain, union.typed)
 
-    def to_plain(value: Any) -> Any:
-        member = by_class.get(type(value), Any)
-        plain = hooks_of(member).plain(value)
-        return {tags[member]: None, **plain} if member in tags else plain
 
-    def to_typed(plain: Any) -> Any:
-        if type(plain) in native:
+class _Union:
+    """Converts the values of one union."""
+
+    def __init__(self, kind: Any, hooks_of: Callable[[Any], Hooks]) -> None:
+        members = members_of(kind)
+        self._kind, self._hooks_of = kind, hooks_of
+        self._records, self._tags = _records(members), tags_of(members)
+        self._wrappers = wrappers_of(members)
+        self._wrapped = {tag: member for member, tag in self._wrappers.items()}
+        self._scalars = {each for each in members if each in _SCALARS}
+        if float in self._scalars:
+            self._scalars.add(int)
+        if int in self._scalars:
+            self._scalars.add(bool)
+        self._literals = [value for each in members if _is_scalar(each) for value in get_args(each)]
+        self._others = sorted((each for each in members if not _is_scalar(each)), key=_name_of)
+        self._bare = [
+            each for each in self._others if not _is_record(each) and each not in self._wrappers
+        ]
+
+    def plain(self, value: Any) -> Any:
+        if self._is_own_scalar(value):
+            return value
+        member = self._member_for(value)
+        plain = self._hooks_of(member).plain(value)
+        if member in self._wrappers:
+            return {self._wrappers[member]: plain}
+        return {self._tags[member]: None, **plain} if member in self._tags else plain
+
+    def typed(self, plain: Any) -> Any:
+        if self._is_own_scalar(plain):
             return plain
         if isinstance(plain, Mapping):
-            for member, tag in tags.items():
+            if len(plain) == 1 and (tag := next(iter(plain))) in self._wrapped:
+                return self._hooks_of(self._wrapped[tag]).typed(plain[tag])
+            for member, tag in self._tags.items():
                 if tag in plain:
-                    return hooks_of(member).typed({k: v for k, v in plain.items() if k != tag})
-            if fitting := [one for one in records if one.member not in tags and one.fits(plain)]:
+                    fields = {name: each for name, each in plain.items() if name != tag}
+                    return self._hooks_of(member).typed(fields)
+            untagged = (one for one in self._records if one.member not in self._tags)
+            if fitting := [one for one in untagged if one.fits(plain)]:
                 best = max(fitting, key=lambda one: len(plain.keys() & one.fields))
-                return hooks_of(best.member).typed(plain)
-        if not others:
-            raise TypeError(f"{plain!r:.100} is no value of {kind}")
-        return hooks_of(Union[others]).typed(plain)  # noqa: UP007 - made from a tuple
+                return self._hooks_of(best.member).typed(plain)
+        if not self._bare:
+            raise TypeError(f"{plain!r:.100} is no value of {self._kind}")
+        return self._hooks_of(self._bare[0]).typed(plain)
 
-    return Hooks(to_plain, to_typed)
+    def _is_own_scalar(self, value: Any) -> bool:
+        kind = type(value)
+        return kind in self._scalars or (kind in SCALARS and value in self._literals)
+
+    def _member_for(self, value: Any) -> Any:
+        """Return the member of exactly this class, or else the first that keeps the value."""
+        exact = [each for each in self._others if _class_of(each) is type(value)]
+        if len(exact) == 1:
+            return exact[0]
+        return next((each for each in exact or self._others if self._keeps(each, value)), Any)
+
+    def _keeps(self, member: Any, value: Any) -> bool:
+        hooks = self._hooks_of(member)
+        try:
+            copy = hooks.typed(cbor2.loads(cbor2.dumps(hooks.plain(value))))
+            return difference(value, copy, DEPTH_MAX) is None
+        except Exception as error:  # noqa: BLE001 - the value is of another member
+            raise_if_local(error)
+            return False
+
+
+def _is_scalar(member: Any) -> bool:
+    """Return whether the values of a member are encoded as they are."""
+    if get_origin(member) is Literal:
+        return SCALARS.issuperset(map(type, get_args(member)))
+    return member in _SCALARS
 
 
 def _class_of(member: Any) -> Any:

@@ -15,11 +15,11 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 from attrs import evolve
-from trio import current_time
+from trio import current_time, move_on_at
 
 from quorum.config import Config, tuned
 from quorum.core.messages import Index, NodeId
-from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped
+from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped, Unavailable
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
@@ -97,7 +97,7 @@ class Replica(Generic[S]):
                 written.
             CommandFailed: the method raised, on every server alike. The error is also an
                 instance of that exception's class.
-            AppliedWithoutResult: it was applied, but its result is too large or cannot be encoded.
+            AppliedWithoutResult: it was applied, but its result is too large or would change.
             Unavailable: it timed out, and may have been applied unless `never_happened` is true.
             SessionExpired: the server here was cut off for minutes: it may have been applied.
             Stopped: the server here has stopped; the text gives the outcome.
@@ -142,10 +142,18 @@ class Replica(Generic[S]):
 
         The read is linearizable. `question` is a method that changes nothing, or any function of
         the object. Its result is copied, so changes to it do not reach the object. Raises
-        `Unavailable` if no majority answers in time, and `Stopped`.
+        `Unavailable` if there is no result in time, and `Stopped`.
         """
-        await self._session.read_barrier()
-        return await self.look(question, *args, **kwargs)
+        session, began = self._session, current_time()
+        await session.read_barrier()
+        if not session.machine.in_thread:
+            return self._ask(question, args, kwargs)
+        with move_on_at(began + session.timeout):
+            return await self.look(question, *args, **kwargs)
+        raise Unavailable(
+            f"the read had no result within {session.timeout:g} s, nothing was written: if its "
+            f"query is so slow, raise the `timeout` of `open_replica`"
+        )
 
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -244,7 +252,7 @@ class LocalClient:
     ) -> None:
         self.server, self.machine, self.claims = server, machine, claims
         self._random = random
-        self._timeout = claims.timeout
+        self.timeout = claims.timeout
         self._session = LazySession(self._attempt, random, claims.timeout)
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
@@ -258,7 +266,7 @@ class LocalClient:
             with _stopped_is_final():
                 return await self.server.read_barrier()
 
-        timeout = inf if patient else self._timeout
+        timeout = inf if patient else self.timeout
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
     async def _attempt(self, request: bytes) -> Any:

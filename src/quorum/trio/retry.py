@@ -92,7 +92,7 @@ async def retry(
             raise _in_doubt("a repetition of the request was refused", error) from error
         seconds = trio.current_time() - began
         if seconds + pause > timeout:
-            raise _unavailable(seconds, last, in_doubt=in_doubt) from last
+            raise unavailable(seconds, last, in_doubt=in_doubt) from last
         await trio.sleep(pause)
         waited = trio.current_time() - began
     raise AssertionError("pauses do not end")
@@ -113,7 +113,8 @@ def pauses(random: Random) -> Iterator[float]:
         pause = min(2 * pause, BACKOFF_MAX)
 
 
-def _unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> Unavailable:
+def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> Unavailable:
+    """Return the error for a request whose time is over, with the error of its last attempt."""
     what = f"no success within {seconds:.0f} s"
     if in_doubt:
         return _in_doubt(what, last)

@@ -40,7 +40,7 @@ from quorum.machine.session_requests import (
     keep_alive_request,
     open_request,
 )
-from quorum.trio.retry import FinalError, pauses, retry, within
+from quorum.trio.retry import FinalError, pauses, retry, unavailable, within
 
 Propose: TypeAlias = Callable[[bytes], Awaitable[Any]]
 """Makes one attempt to have a command applied, at the server that is believed to lead."""
@@ -70,13 +70,19 @@ class Session:
         self._ttl_ms = ttl_ms
         self._window = 0
         self._last_contact = 0.0
-        self._beginning = trio.Lock()
+        self._is_registering = False
+        self._registered = trio.lowlevel.ParkingLot()
+        """Callers that wait while another one registers the session."""
+        self._refusal: Exception = Unavailable("no server has answered")
+        """The error of the last attempt to register."""
         self._random = random
         self._timeout = timeout
         self._next = 1
         self._in_flight: dict[int, None] = {}
         """Sequence numbers of commands without a result, lowest first."""
         self._room = trio.lowlevel.ParkingLot()
+        self._admitted = 0
+        """Callers that were woken for a place in the window, which no later caller may take."""
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """Have a command applied once; return its result. If `patient`, there is no timeout.
@@ -100,7 +106,7 @@ class Session:
                     raise
                 waited = 0.0
         timeout = inf if patient else self._timeout
-        while self._next - self._lowest_in_flight >= self._window:
+        if self._free <= 0:
             began = trio.current_time()
             with trio.move_on_at(began + timeout - waited) as wait:
                 await self._room.park()
@@ -109,6 +115,7 @@ class Session:
                     f"no success within {timeout:.0f} s, nothing was written: an earlier command "
                     f"of this session still waits for its result"
                 )
+            self._admitted -= 1
             waited += trio.current_time() - began
         sequence = self._next
         self._next += 1
@@ -123,14 +130,19 @@ class Session:
             return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
         finally:
             del self._in_flight[sequence]
-            free = self._window - (self._next - self._lowest_in_flight)
-            self._room.unpark(count=max(0, free))
+            if self._room:
+                self._admitted += len(self._room.unpark(count=max(0, self._free)))
 
     @property
     def is_stale(self) -> bool:
         """True if the session has ended, or half its time to live has passed without contact."""
         is_silent = self.id != 0 and trio.current_time() > self._last_contact + self.ttl / 2
         return self.expired or is_silent
+
+    @property
+    def _free(self) -> int:
+        """The places in the window that no caller has."""
+        return self._window - (self._next + self._admitted - self._lowest_in_flight)
 
     @property
     def _lowest_in_flight(self) -> int:
@@ -140,8 +152,14 @@ class Session:
     async def _begin(self, waited: float) -> float:
         """Register, unless another task does so first; return the seconds waited by then."""
         began = trio.current_time() - waited
-        async with self._beginning:
-            if not self.id:
+        while self._is_registering:
+            with trio.move_on_at(began + self._timeout) as wait:
+                await self._registered.park()
+            if wait.cancelled_caught:
+                raise unavailable(self._timeout, self._refusal, in_doubt=False)
+        if not self.id:
+            self._is_registering = True
+            try:
                 await retry(
                     self._register,
                     random=self._random,
@@ -149,6 +167,10 @@ class Session:
                     waited=trio.current_time() - began,
                     writes=False,
                 )
+            finally:
+                self._is_registering = False
+                # All callers go on together. After a failure, the next one takes over.
+                self._registered.unpark(count=inf if self.id else 1)
         return trio.current_time() - began
 
     async def _register(self) -> None:
@@ -156,7 +178,12 @@ class Session:
         if self.expired:
             raise FinalError(self._make_expired)
         sent = trio.current_time()
-        match await self._propose(open_request(self._ttl_ms)):
+        try:
+            opened = await self._propose(open_request(self._ttl_ms))
+        except ProposalError as error:
+            self._refusal = error
+            raise
+        match opened:
             case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
                 self.id, self.ttl, self._window = id, ttl_ms / 1000, window
                 self._last_contact = sent

@@ -8,18 +8,20 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import (
     AbstractAsyncContextManager,
+    AbstractContextManager,
     asynccontextmanager,
     contextmanager,
     nullcontext,
     suppress,
 )
-from threading import Lock, Thread, get_ident
+from os import getpid
+from threading import Event, Lock, Thread, get_ident
 from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 from outcome import Error, Maybe
 
-from quorumkit.system import register_at_fork, require_real_threads
+from quorumkit.system import PerProcess, require_real_threads
 
 T = TypeVar("T")
 
@@ -31,9 +33,10 @@ Start: TypeAlias = Callable[[Reply[T]], object]
 EXIT_SECONDS: Final = 10.0
 """The time that an exiting interpreter waits for context managers that are still open."""
 
-_FORKS: Final[list[None]] = []
-"""It grows in each forked process. Unlike `os.getpid` it is read without a system call."""
-register_at_fork(after_in_child=lambda: _FORKS.append(None))
+PROBE_SECONDS: Final = 0.05
+"""The time after which an idle thread of trio that has not begun its job counts as lost."""
+
+_FIRST_PROCESS: Final = getpid()
 
 
 class Ended(Exception):
@@ -73,7 +76,7 @@ class Portal:
         """The error that ended the loop, if any; known once `_ended` is set."""
         self._refused: deque[tuple[Ended, Reply[Any]]] = deque()
         """Calls that fail as soon as `_problem` is known."""
-        self._forks = len(_FORKS)
+        self._process = getpid()
         self.thread = get_ident()
         """The identifier of the thread that runs trio."""
         self.open_blocks: dict[trio.Event, trio.Event] = {}
@@ -86,16 +89,16 @@ class Portal:
     @property
     def ended(self) -> bool:
         """True if no further calls are started, or this is a forked process."""
-        return self._ending or self._forks != len(_FORKS)
+        return self._ending or self.is_inherited
 
     @property
     def is_inherited(self) -> bool:
         """True if this is a forked process, and the loop runs in its parent."""
-        return self._forks != len(_FORKS)
+        return self._process != getpid()
 
     def post(self, start: Start[T], reply: Reply[T]) -> None:
         """Queue a call until `flush`. `reply` gets its result or error in any case."""
-        if self._forks != len(_FORKS):
+        if self.is_inherited:
             raise Ended(
                 "this process was forked, and its context manager is in the parent process: open "
                 "another one here"
@@ -205,11 +208,6 @@ class TrioThread:
         self._portal: Portal | None = None
         self._thread: Thread | None = None
         self._users = 0
-        register_at_fork(
-            before=self._lock.acquire,
-            after_in_parent=self._lock.release,
-            after_in_child=self._forget,
-        )
         atexit.register(self._exit_blocks)
 
     @contextmanager
@@ -224,13 +222,19 @@ class TrioThread:
         try:
             yield portal
         finally:
-            with self._lock:
-                if portal is self._portal:
-                    self._users -= 1
-                    if self._users == 0:
-                        portal.end()
+            if not portal.is_inherited:  # another thread may have held the lock at the fork
+                self._release(portal)
+
+    def _release(self, portal: Portal) -> None:
+        with self._lock:
+            if portal is self._portal:
+                self._users -= 1
+                if self._users == 0:
+                    portal.end()
 
     def _start(self) -> Portal:
+        if getpid() != _FIRST_PROCESS:
+            _discard_lost_threads()
         started: Future[Portal] = Future()
 
         async def main() -> None:
@@ -250,11 +254,6 @@ class TrioThread:
         self._thread.start()
         return started.result()
 
-    def _forget(self) -> None:
-        """Start again in a forked process, which has no copy of the thread."""
-        self._portal = self._thread = None
-        self._lock.release()
-
     def _exit_blocks(self) -> None:
         """Exit the context managers that are still open when the interpreter exits."""
         portal, thread = self._portal, self._thread
@@ -263,4 +262,21 @@ class TrioThread:
             thread.join(EXIT_SECONDS)
 
 
-open_portal = TrioThread().open
+def _discard_lost_threads() -> None:
+    """Use up the idle threads that trio remembers of a parent that has forked without hooks.
+
+    A job that is given to one of them never runs. Trio starts a new thread when none is left.
+    """
+    while True:
+        ran = Event()
+        trio.lowlevel.start_thread_soon(ran.set, lambda _: None)
+        if ran.wait(PROBE_SECONDS):
+            return
+
+
+_THREAD: Final = PerProcess(TrioThread)
+
+
+def open_portal() -> AbstractContextManager[Portal]:
+    """Keep the trio thread of this process running for as long as the `with` block."""
+    return _THREAD.get().open()

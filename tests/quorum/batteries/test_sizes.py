@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from pathlib import Path
 from uuid import UUID, uuid4
 
+import cbor2
+import pytest
 from attrs import field, frozen
-from pydantic import BaseModel, Field
+from pydantic import AnyUrl, BaseModel, Field, SecretBytes, SecretStr
 
 from quorum import register_type
 from quorum.batteries import Leases, Queue
 from quorum.batteries.leases import HISTORY_BYTES_MAX
 from quorum.batteries.sizes import size_of
+from quorum.objects.conversion import Form
 
 MEGABYTE = b"x" * (1 << 20)
 
@@ -95,6 +103,26 @@ def test_the_size_includes_models_and_registered_types():
     register_type(Blob, bytes, lambda blob: blob.data, Blob)
     upload = Upload.model_validate({"data": MEGABYTE, "more": MEGABYTE})
     assert 3 << 20 < size_of([upload, Blob(MEGABYTE)]) < 4 << 20
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        SecretStr("x" * 5000),
+        SecretBytes(bytes(5000)),
+        AnyUrl("https://a.example/" + "x" * 5000),
+        Path("x" * 5000),
+        Decimal("1" * 4000),
+        Enum("Licence", {"LONG": "x" * 5000}).LONG,
+        datetime(2026, 1, 1, tzinfo=timezone(timedelta(hours=1), "x" * 5000)),
+        re.compile("x" * 5000),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_a_value_without_parts_counts_with_its_encoding(value):
+    """Otherwise a queue would take more of them than a result can hold, and lose them."""
+    encoded = len(cbor2.dumps(Form(type(value)).plain(value)))
+    assert 1000 < encoded < size_of(value) < encoded + 100
 
 
 def test_the_history_of_leases_is_bounded_in_bytes():

@@ -27,6 +27,7 @@ from pydantic import (
 )
 
 from quorum import (
+    AppliedWithoutResult,
     ConfigError,
     MachineFailed,
     MachineTooOld,
@@ -39,6 +40,8 @@ from quorum.batteries import Set
 from quorum.core.messages import Entries
 from quorum.machine.state_machine import succeeded
 from quorum.objects.commands import NotUpgraded, command_of
+from quorum.objects.conversion import Form
+from quorum.objects.unions import union_hooks
 from quorum.testing import check_upgrade
 
 T = TypeVar("T")
@@ -245,6 +248,62 @@ def test_a_value_that_would_arrive_changed_is_refused(kind, value):
     """Nothing is written."""
     with pytest.raises(TypeError, match="nothing was written"):
         call(Replicated(keeper(kind)()), value)
+
+
+def returning(kind, value):
+    def give(self):
+        return value
+
+    give.__annotations__ = {"return": kind}
+    machine = Replicated(make_dataclass("Giver", [], namespace={"give": command(give)})())
+    (result,) = machine.apply(Entries(1, (1,), (0,), b"\x00", (encode(give),)))
+    return command_of(give).decode_result(succeeded(result))
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (str, None),
+        (str, 5),
+        (int, 19.99),
+        (int, "19"),
+        (float, "1.5"),
+        (bool, 2),
+        (bytes, 3),
+        (Decimal, 0.1),
+        (list[str], "abc"),
+        (list[int], (1,)),
+        (list[tuple[str, str, int]], [("pear", None, 19)]),
+        (tuple[int, int], (1, 2, 3)),
+        (dict[str, int], {1: 1}),
+        (int | None, 1.5),
+        (Deposit, Withdraw(1)),
+        (Any, Deposit(1)),
+        (Any, {1}),
+    ],
+)
+def test_a_result_that_would_arrive_changed_is_an_error(kind, value):
+    """The error says that the command was applied."""
+    with pytest.raises(AppliedWithoutResult, match=r"was applied.*annotation"):
+        returning(kind, value)
+
+
+@pytest.mark.parametrize(
+    "kind", [Any, list, list[Any], list[tuple], list[tuple[Any, ...]]], ids=str
+)
+def test_a_result_without_exact_annotation_keeps_its_tuples_and_lists(kind):
+    """The rows of a database are such a result."""
+    rows = [("pear", None, 19.99), ([1, (2, [3])], {(4, 5): (6,)})]
+    assert repr(returning(kind, rows)) == repr(rows)
+
+
+def test_the_order_of_a_union_does_not_change_its_encoding():
+    """Python treats the two orders as equal, so a cache may hand out either."""
+    one, other = (
+        union_hooks(kind, Form) for kind in (list[int] | list[str], list[str] | list[int])
+    )
+    for value in ([], [1], ["a"]):
+        assert one.plain(value) == other.plain(value)
 
 
 def test_an_unsupported_type_in_a_model_or_a_union_is_refused_at_the_start():

@@ -1,7 +1,10 @@
 """The exception of a command reaches its caller as its own class, and as `CommandFailed`."""
 
+import copy
 import pickle
 import sqlite3
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 from uuid import UUID
 
 import pytest
@@ -9,7 +12,7 @@ from attrs import define, frozen
 from pydantic import TypeAdapter, ValidationError
 
 import quorum
-from quorum import CommandFailed, Unavailable, command
+from quorum import CommandFailed, Unavailable, command, errors
 from quorum.machine import result_codec
 from quorum.machine.state_machine import succeeded
 from quorum.objects.failures import as_own_type, failure_of
@@ -92,3 +95,61 @@ def test_an_attribute_that_would_arrive_changed_stays_behind(left):
 
     assert arrived.item == "pear"
     assert not hasattr(arrived, "left")
+
+
+COPIES = [copy.copy, copy.deepcopy, lambda error: pickle.loads(pickle.dumps(error))]
+
+
+@pytest.mark.parametrize("make_copy", COPIES, ids=["copy", "deepcopy", "pickle"])
+@pytest.mark.parametrize(
+    "error", [SoldOut(UUID(int=1), left=2), KeyError(("a", 1)), Refused(404), PermissionError("no")]
+)
+def test_a_copy_of_an_exception_keeps_its_class(error, make_copy):
+    """It also keeps its arguments, attributes, text and notes, however often it is copied."""
+    arrived = at_caller(error)
+    object.__setattr__(arrived, "__notes__", ["in a worker"])
+
+    copied = make_copy(make_copy(arrived))
+
+    assert isinstance(copied, type(error))
+    assert isinstance(copied, CommandFailed)
+    assert (copied.args, str(copied)) == (error.args, str(arrived))
+    assert copied.__notes__ == ["in a worker"]
+    for name in ("left", "code"):
+        assert getattr(copied, name, None) == getattr(error, name, None)
+
+
+def test_an_exception_of_a_local_class_can_be_pickled():
+    """`pickle` could not import its class."""
+
+    class Local(LookupError):
+        pass
+
+    assert isinstance(pickle.loads(pickle.dumps(at_caller(Local(1)))), Local)
+
+
+@pytest.mark.parametrize("make_copy", COPIES, ids=["copy", "deepcopy", "pickle"])
+def test_our_own_errors_can_be_copied(make_copy):
+    """They keep what says whether the request has happened."""
+    for error in (
+        Unavailable("late", never_happened=False),
+        errors.SessionExpired("ended", never_happened=True),
+        errors.NotLeader(None, ("ann",)),
+        CommandFailed("no", details=b"x"),
+    ):
+        copied = make_copy(error)
+        assert (type(copied), str(copied), vars(copied)) == (type(error), str(error), vars(error))
+
+
+def fail_in_a_worker():
+    import tarfile  # noqa: PLC0415 - the parent need not have it
+
+    raise at_caller(tarfile.ReadError("empty"))
+
+
+@pytest.mark.long
+def test_an_exception_leaves_a_worker_process_with_its_class():
+    """The parent imports that class if it has not done so yet."""
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        error = pool.submit(fail_in_a_worker).exception()
+    assert (type(error).__name__, error.args) == ("ReadError", ("empty",))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from fractions import Fraction
 from random import Random
 from typing import Any
 
@@ -198,7 +197,7 @@ class Priced:
     total: int = 0
 
     @command
-    def pay(self, amount: Fraction) -> None:
+    def pay(self, amount: slice) -> None:
         """Do nothing."""
 
 
@@ -216,7 +215,7 @@ class Bare:
         ),
         (
             Priced(),
-            "Priced.pay: `amount` cannot be serialized: Fraction is not a supported type; use",
+            "Priced.pay: `amount` cannot be serialized: slice is not a supported type; use",
         ),
         (Basket(anything=object()), "a Basket cannot be put into a snapshot"),
         (Bare(), "has no fields to make a snapshot of"),

@@ -171,7 +171,7 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
         with pytest.raises(TypeError, match="has no method"):
             await client.part(lambda app: app.total).read(Counter.get)
         with pytest.raises(TypeError, match="is a command"):
-            await client._calls.attempt("read", encode(App.add, 1), b"", False)
+            await client._calls.attempt("read", encode(App.add, 1), b"", False, b"")
         for message in (frame(b"text"), protocol.pack(1, "unknown"), protocol.pack(-1, "status")):
             async with await trio.open_tcp_stream("127.0.0.1", servers.ports["a"]) as raw:
                 await (await client_port.introduce(raw, None, "")).send_all(message)

@@ -53,6 +53,8 @@ class _Line:
         self.dialled = trio.Event()
         self.scope = trio.CancelScope()
         self.waiters: dict[int, Waiter] = {}
+        self.reads: set[int] = set()
+        """The numbers of the reads under way. The server would stop their queries at the end."""
 
     async def exchange(self, number: int, message: bytes) -> Any:
         """Send a request and return its reply; raise `Unavailable` if it could not be sent."""
@@ -66,6 +68,14 @@ class _Line:
             return await waiter.wait()
         finally:
             del self.waiters[number]
+
+    def close(self, why: str) -> None:
+        """End the connection. Its unanswered requests are in doubt."""
+        self.connection = None
+        self.scope.cancel()
+        self.dialled.set()
+        for waiter in self.waiters.values():
+            waiter.fail(Indeterminate(why))
 
 
 class View:
@@ -134,6 +144,8 @@ class Channel:
                 self._failures[line.address] = f"no answer within {seconds:g} s"
                 raise Unavailable(self._describe_failures())
         view.move_to(self._cluster_id)
+        if fields[0] == "read":
+            line.reads.add(number)
         try:
             with trio.fail_at(deadline):
                 result = protocol.result_of(await line.exchange(number, message))
@@ -141,6 +153,10 @@ class Channel:
             self._leave(line, str(error) or f"no answer within {seconds:g} s")
             kind = Unavailable if isinstance(error, Unavailable) else Indeterminate
             raise kind(self._describe_failures()) from None
+        finally:
+            line.reads.discard(number)
+            if line is not self._line and not line.reads:
+                line.close("the connection has ended")
         self._failures.clear()
         return result
 
@@ -167,14 +183,14 @@ class Channel:
         return self._line
 
     def _leave(self, line: _Line, why: str) -> None:
-        """End a connection. Its unanswered requests are in doubt."""
+        """Send all requests to the next server, except for the reads that this one has begun."""
         if line is self._line:
-            self._line = line.connection = None
+            self._line = None
             self._failures[line.address] = why
-            line.scope.cancel()
-            line.dialled.set()
-            for waiter in line.waiters.values():
-                waiter.fail(Indeterminate(why))
+            for number in line.waiters.keys() - line.reads:
+                line.waiters[number].fail(Indeterminate(why))
+            if not line.reads:
+                line.close(why)
 
     def _describe_failures(self) -> str:
         return "; ".join(f"{address}: {why}" for address, why in self._failures.items())
@@ -195,6 +211,7 @@ class Channel:
             why = str(error) or why
         finally:
             self._leave(line, why)
+            line.close(why)
 
     async def _greet(self, connection: Connection) -> None:
         connection.send((_HELLO,))

@@ -6,6 +6,7 @@ async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -45,7 +46,11 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 TIMEOUT: Final = 15.0
-"""The default timeout of a call in seconds, and the longest wait for one server's reply."""
+"""The default timeout of a call in seconds."""
+
+REPEAT_SECONDS: Final = 15.0
+"""A request without a reply for so long is sent to the next server, where it has no second effect.
+That is not done with a read, whose query would begin again."""
 
 
 @frozen
@@ -68,12 +73,11 @@ class _Calls:
         timeout = claims.timeout
         self.connect_again = again
         self.channel, self.root, self.claims = channel, root, claims
-        self.seconds = min(timeout, TIMEOUT)
         self.timeout, self.view = timeout, View()
         claims.on_unseen_recovery = self.view.tell_again
         self.backup_lock = trio.Lock()
         """A server keeps one snapshot open for each client."""
-        self.attempt = partial(channel.request, self.view, self.seconds)
+        self.attempt = partial(channel.request, self.view, min(timeout, REPEAT_SECONDS))
         self.retry: Callable[..., Awaitable[Any]] = partial(retry, random=Random(), timeout=timeout)
         self.session = LazySession(partial(self.attempt, "propose"), Random(), timeout)
 
@@ -255,15 +259,19 @@ class _Watch(AsyncIterator[R], Generic[R]):
 
     async def _poll(self) -> Any:
         """Return a new answer or None. Retries do not wait for a change, so the timeout holds."""
-        calls, request = self._calls, ("read", self._request, self._seen)
+        calls, read_id = self._calls, os.urandom(protocol.READ_ID_BYTES)
+        request = ("read", self._request, self._seen)
         attempt = partial(calls.channel.request, self._view)
         if self._seen:
             try:
                 with suppress(Indeterminate, Overloaded, Unavailable):
-                    return await attempt(calls.seconds + protocol.POLL_SECONDS, *request, True)
+                    return await attempt(
+                        calls.timeout + protocol.POLL_SECONDS, *request, True, read_id
+                    )
             except FinalError as final:
                 raise final.make_error(False) from None
-        return await calls.retry(partial(attempt, calls.seconds, *request, False), writes=False)
+        at_once = partial(attempt, calls.timeout, *request, False, read_id)
+        return await calls.retry(at_once, writes=False)
 
 
 @frozen

@@ -31,6 +31,9 @@ POLL_SECONDS: Final = 5.0
 """A server answers a watch after this time even if nothing has changed. The next request passes a
 read barrier again, so a client notices a server that is cut off from the majority."""
 
+READ_ID_BYTES: Final = 16
+"""The size of the random ID by which a server recognizes the repetition of a read."""
+
 _ERRORS: Final[dict[str, type[Exception]]] = {
     kind.__name__: kind
     for kind in (

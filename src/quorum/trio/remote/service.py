@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from time import perf_counter
 from typing import Any, Final
 
 import cbor2
@@ -24,10 +25,12 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
+from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
 from quorum.net.tcp import TcpLinks
 from quorum.objects.failures import details_of
 from quorum.objects.replicated_object import Replicated, part_of
+from quorum.objects.tuples import dumps_with_tuples
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.trio.calls import encode_call
 from quorum.trio.remote import protocol
@@ -42,6 +45,13 @@ REQUEST_BYTES_MAX: Final = 128 << 20
 
 TASK_BYTES: Final = 8 << 10
 """The overhead that is charged for each request in addition to its size."""
+
+SLOW_SECONDS: Final = 1.0
+"""A query that takes longer may have blocked the event loop, and with it the keepalives. Its client
+then gives the connection up, and repeats the read."""
+
+SLOW_ANSWERS_MAX: Final = 8
+"""The answers of such queries that are kept, so that a repetition does not run them again."""
 
 
 def accept_clients(
@@ -66,6 +76,8 @@ class Service:
         self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
+        self._slow_answers: dict[bytes, bytes] = {}
+        """The answers to the last slow reads, by the ID of the read."""
 
     async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
         """See `quorum.net.client_port.Serve`."""
@@ -124,8 +136,9 @@ class Service:
                 return [*protocol.VERSIONS, self._members()]
             case ["propose", bytes(envelope)]:
                 return await server.propose(await self._validated(envelope))
-            case ["read", bytes(query), bytes(seen), bool(wait)]:
-                return await self._read(query, seen, protocol.POLL_SECONDS if wait else 0.0)
+            case ["read", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
+                seconds = protocol.POLL_SECONDS if wait else 0.0
+                return await self._read(query, seen, seconds, read_id)
             case ["status"]:
                 await server.read_barrier()
                 return server.leader, server.term, self._members()
@@ -166,7 +179,7 @@ class Service:
         call = await encode_call(machine, self._server.read_barrier, path, command, (), arguments)
         return envelope[:HEADER_BYTES] + call
 
-    async def _read(self, call: bytes, seen: bytes, seconds: float) -> bytes | None:
+    async def _read(self, call: bytes, seen: bytes, seconds: float, read_id: bytes) -> bytes | None:
         """Return the query's answer once its digest is not `seen`; None after `seconds`."""
         name, plain, schema = _decode_call(call)
         path, query = find_query(self._machine, name)
@@ -178,24 +191,32 @@ class Service:
             except Exception as error:
                 reason = f"{type(error).__name__}: {error}"
                 raise CommandFailed(reason, details=details_of(error)) from error
-            answer = query.encode_result(result)
-            if not isinstance(answer, bytes):
-                raise TypeError(f"the result of {query} cannot be encoded")
-            return answer
+            return dumps_with_tuples(query.plain_result(result))
 
         await self._server.read_barrier()
+        if (kept := self._slow_answers.get(read_id)) is not None:
+            return kept
         deadline = trio.current_time() + seconds
         while True:
             self._check_memory()  # one entry or one barrier wakes many readers
-            index = self._server.applied_index
+            index, began = self._server.applied_index, perf_counter()
             answer = await self._server.look(partial(self._machine.look, ask))
             if protocol.digest(answer) != seen:
+                if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
+                    self._keep_answer(read_id, answer)
                 return answer
             del answer  # or each waiting watcher would keep a copy that no limit counts
             with trio.move_on_at(deadline) as patience:
                 await self._server.wait_applied(index + 1)
             if patience.cancelled_caught:
                 return None
+
+    def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
+        """Keep an answer for a repetition of its read. It is linearizable for that one, too."""
+        if len(read_id) + len(answer) <= BODY_BYTES_MAX:
+            self._slow_answers[read_id] = answer
+        if len(self._slow_answers) > SLOW_ANSWERS_MAX:
+            del self._slow_answers[next(iter(self._slow_answers))]
 
     async def _begin_backup(self, connection: Connection) -> tuple[bytes, int]:
         """Open a new snapshot for this client, and return its mark and its size."""

@@ -1,0 +1,38 @@
+"""Keeps tuples apart from lists where no annotation does. CBOR has one kind of array for both."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import cbor2
+
+from quorum.machine.result_codec import TUPLE_TAG
+
+
+class UntypedTuple(tuple[Any, ...]):
+    """The converted form of a tuple in a result that has no annotation, or only `Any`."""
+
+    __slots__ = ()
+
+
+def _write(encoder: cbor2.CBOREncoder, value: tuple[Any, ...]) -> None:
+    encoder.encode_semantic(TUPLE_TAG, list(value))
+
+
+TUPLE_ENCODERS: Final[dict[type, Any]] = {tuple: _write}
+"""The `encoders` of `cbor2.dumps` that mark every tuple."""
+
+_UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _write}
+_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items)}
+
+
+def dumps_with_tuples(plain: Any) -> bytes:
+    """Encode a converted value, and mark each `UntypedTuple` in it."""
+    if isinstance(plain, list | tuple | dict):
+        return cbor2.dumps(plain, encoders=_UNTYPED_ENCODERS)
+    return cbor2.dumps(plain)  # this is faster
+
+
+def loads_with_tuples(data: bytes) -> Any:
+    """Decode CBOR in which tuples may be marked."""
+    return cbor2.loads(data, semantic_decoders=_DECODERS)

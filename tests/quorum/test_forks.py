@@ -1,0 +1,83 @@
+"""A worker works even if it was forked in C, without Python's hooks, as uWSGI does."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from benchmarks.cluster import free_ports
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")]
+
+PROGRAM = """
+import asyncio, ctypes, os, signal, sys, tempfile, time, traceback
+import quorum
+from quorum import aio, blocking
+from quorum.batteries import Counter
+
+port, style = int(sys.argv[1]), sys.argv[2]
+config = quorum.Config(heartbeat=0.5, election_timeout=1.5)
+
+def in_worker(work):
+    time.sleep(0.23)  # such a fork is only safe while no other thread wants the GIL
+    if (worker := ctypes.PyDLL(None).fork()) == 0:
+        signal.alarm(30)
+        try:
+            work()
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
+    assert os.waitpid(worker, 0)[1] == 0
+
+def own_replica():
+    with tempfile.TemporaryDirectory() as directory:
+        members = quorum.Members(["b"])
+        storage = quorum.JournalStorage(directory, node="b", cluster="own", members=members)
+        links = quorum.MemoryNetwork().link("b")
+        with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
+            assert own.do(Counter.add) == 1
+            own.server.take_snapshot()
+        storage = quorum.JournalStorage(directory, node="b", cluster="own")
+        links = quorum.MemoryNetwork().link("b")
+        with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
+            assert own.read(Counter.get) == 1  # it was restored in a thread of trio
+
+def work():
+    try:
+        replica.do(Counter.add)
+    except quorum.Stopped as error:
+        assert "forked" in str(error)
+    own_replica()
+    if style == "aio":
+        asyncio.run(client.do(Counter.add))
+    else:
+        client.do(Counter.add)
+        in_worker(lambda: client.do(Counter.add, 0))
+        client.close()
+
+storage = quorum.MemoryStorage(members=quorum.Members(["a"]))
+links = quorum.TcpLinks("a", "test", listen=("127.0.0.1", port))
+with blocking.open_replica("a", Counter(), storage=storage, links=links, config=config) as replica:
+    address, loop = f"localhost:{port}", asyncio.new_event_loop()  # a thread resolves this name
+    if style == "aio":
+        client = loop.run_until_complete(aio.connect(address).open())
+        add = lambda: loop.run_until_complete(client.do(Counter.add))
+    else:
+        client = blocking.connect(address).open()
+        add = lambda: client.do(Counter.add)
+    add()
+    in_worker(work)
+    in_worker(work)
+    print(add())
+    loop.run_until_complete(client.close()) if style == "aio" else client.close()
+"""
+
+
+@pytest.mark.parametrize("style", ["blocking", "aio"])
+def test_a_worker_uses_the_client_that_its_parent_has_connected(style):
+    """It gets a session and threads of its own, and the parent's connection goes on."""
+    program = [sys.executable, "-c", PROGRAM, str(*free_ports(1)), style]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stdout) == (0, "4\n"), done.stderr

@@ -1,0 +1,153 @@
+"""The caller's timeout is the only one: slow reads and commands run once, and are answered."""
+
+import threading
+import time
+from contextlib import asynccontextmanager
+from typing import ClassVar
+
+import pytest
+import trio
+from attrs import define
+
+import quorum
+from benchmarks.cluster import free_ports
+from quorum import Unavailable, blocking, command
+from quorum.net import client_port
+from quorum.sqlite import Database
+from quorum.trio.remote import client as client_module
+from quorum.trio.remote import service
+
+CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
+RUNS: list[str] = []
+MAY_END = threading.Event()
+
+
+class Sales(Database):
+    schema = "CREATE TABLE sales (colour TEXT, cents INTEGER)"
+
+    @command
+    def add(self, colour: str | None, cents: float) -> tuple[str, int]:
+        return self.db.execute(
+            "INSERT INTO sales VALUES (?, ?) RETURNING *", (colour, cents)
+        ).fetchall()[0]
+
+    @command
+    def close_books(self) -> int:
+        RUNS.append("command")
+        MAY_END.wait(30)
+        return 1
+
+    def report(self) -> int:
+        RUNS.append("query")
+        MAY_END.wait(30)
+        return 7
+
+    def rows(self) -> list[tuple[str, int]]:
+        return self.db.execute("SELECT * FROM sales").fetchall()
+
+    def any_rows(self):
+        return self.rows()
+
+
+@pytest.fixture(autouse=True)
+def _short_attempts(monkeypatch):
+    monkeypatch.setattr(client_module, "REPEAT_SECONDS", 0.2)
+    RUNS.clear()
+    MAY_END.clear()
+    yield
+    MAY_END.set()
+
+
+def parts(directory=None):
+    """Return the address and the options of a single server."""
+    (port,) = free_ports(1)
+    members = quorum.Members(["a"], addresses=[("a", f"127.0.0.1:{port}")])
+    storage = (
+        quorum.JournalStorage(directory, node="a", cluster="test", members=members)
+        if directory
+        else quorum.MemoryStorage(members=members)
+    )
+    links = quorum.TcpLinks("a", "test", listen=("127.0.0.1", port))
+    return f"127.0.0.1:{port}", {"storage": storage, "links": links, "config": CONFIG}
+
+
+@asynccontextmanager
+async def sales(directory, seconds=60):
+    """Yield a replica, whose calls may take so long, and a patient client."""
+    address, options = parts(directory)
+    async with (
+        quorum.open_replica("a", Sales(), timeout=seconds, **options) as replica,
+        quorum.connect(address, timeout=60) as client,
+    ):
+        await client.do(Sales.add, "red", 1)
+        try:
+            yield replica, client
+        finally:
+            MAY_END.set()
+
+
+async def test_slow_calls_outlast_the_inner_timeouts_and_each_other(tmp_path, nursery):
+    """The command is sent again on new connections. That does not interrupt the read beside it."""
+
+    async def read():
+        assert await client.read(Sales.report) == 7
+
+    async def write():
+        assert await client.do(Sales.close_books) == 1
+
+    async with sales(tmp_path, seconds=0.5) as (_, client), trio.open_nursery() as calls:
+        calls.start_soon(read)
+        while not RUNS:  # noqa: ASYNC110 - another thread adds to it
+            await trio.sleep(0.01)
+        calls.start_soon(write)
+        await trio.sleep(1.5)
+        MAY_END.set()
+
+    assert RUNS == ["query", "command"]
+
+
+async def test_a_read_ends_with_the_timeout_of_its_replica(tmp_path):
+    """The error names the setting."""
+    async with sales(tmp_path, seconds=1) as (replica, _):
+        with pytest.raises(Unavailable, match="raise the `timeout`"):
+            await replica.read(Sales.report)
+
+
+async def test_rows_reach_a_client_unchanged_or_not_at_all(tmp_path):
+    """A column of SQLite holds any type, whatever the annotation says."""
+    async with sales(tmp_path) as (_, client):
+        with pytest.raises(quorum.AppliedWithoutResult, match="annotation"):
+            await client.do(Sales.add, None, 19.99)
+        with pytest.raises(TypeError, match=r"result\[1\]\[0\]` would arrive as 'None'"):
+            await client.read(Sales.rows)
+        with pytest.raises(TypeError, match="would arrive"):
+            await anext(client.watch(Sales.rows))
+        assert await client.read(Sales.any_rows) == [("red", 1), (None, 19.99)]
+
+
+@define
+class Blocker:
+    """Its query blocks the server's event loop, and with it the keepalives."""
+
+    runs: ClassVar[list[str]] = RUNS
+
+    @command
+    def touch(self) -> None:
+        """Do nothing."""
+
+    def report(self) -> int:
+        self.runs.append("query")
+        time.sleep(1)
+        return 7
+
+
+async def test_a_query_that_blocks_its_server_runs_once(monkeypatch):
+    """The client takes the server for dead, and its repetition gets the first run's answer."""
+    monkeypatch.setattr(client_port, "CHECK_SECONDS", 0.1)
+    monkeypatch.setattr(service, "SLOW_SECONDS", 0.1)
+    address, options = parts()
+    with blocking.open_replica("a", Blocker(), **options):  # in another thread than the client
+        async with quorum.connect(address, timeout=10) as client:
+            assert await client.read(Blocker.report) == 7
+
+    assert RUNS == ["query"]
