@@ -145,15 +145,9 @@ def test_each_kind_of_import_can_close_a_circle(tmp_path, back):
     assert {"top.one", "top.two"} <= set(import_cycle(tmp_path))
 
 
-def impurities(path: Path) -> Iterator[str]:
+def impurities(path: Path, allowed: set[str]) -> Iterator[str]:
     """Yield what could make this module of a core or a simulator behave differently each time."""
     tree = ast.parse(path.read_bytes())
-    allowed = {"random", "time", "os"} if path.name == "__main__.py" else set()
-    parts = path.relative_to(ROOT).parts
-    if "simulation" in parts:
-        allowed |= {"random", "cbor2", "cattrs"}
-    if "catalog" in parts:  # its simulator runs whole agents, in loops with clocks of its own
-        allowed |= {"trio", "logging"}
     for statement in tree.body:
         modules = []
         if isinstance(statement, ast.Import):
@@ -164,19 +158,39 @@ def impurities(path: Path) -> Iterator[str]:
             if module.split(".")[0] in IMPURE - allowed:
                 yield f"{name_of(path)} imports {module}"
     for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and ast.unparse(node) == "Random()":
+            yield f"{name_of(path)} draws a seed from the system in line {node.lineno}"
         if isinstance(node, ast.For | ast.comprehension) and isinstance(
             node.iter, ast.Set | ast.SetComp
         ):
             yield f"{name_of(path)} iterates over a set in line {node.iter.lineno}"
 
 
-def test_cores_and_simulators_are_deterministic():
-    """They use no clock, no global randomness and no iteration over sets."""
-    pure = {"core", "pending", "simulation"}
-    paths = [path for path in SOURCES if pure & set(path.relative_to(ROOT).parts)]
-    paths.append(ROOT / "src" / "quorum" / "codec.py")
+@pytest.mark.parametrize(
+    ("patterns", "allowed"),
+    [
+        (["src/*/core/**/*.py", "src/quorum/pending/*.py", "src/quorum/codec.py"], set()),
+        (["tests/simulation/raft/world/*.py"], {"random", "cbor2"}),
+        (
+            [
+                "src/*/testing/simulat*.py",
+                "src/quorum/testing/client.py",
+                "src/quorum/testing/history.py",
+                "src/quorum/testing/reference.py",
+                "src/quorumkit/simulation/faults.py",
+                "src/quorumkit/simulation/run.py",
+            ],
+            {"random", "trio"},  # their trio has a virtual clock and a seeded order of tasks
+        ),
+    ],
+    ids=["cores", "the simulator of the core", "simulate"],
+)
+def test_cores_and_simulators_are_deterministic(patterns, allowed):
+    """They use no clock, no unseeded randomness and no iteration over sets."""
+    found = [sorted(ROOT.glob(pattern)) for pattern in patterns]
 
-    assert [] == [impurity for path in paths for impurity in impurities(path)]
+    assert all(found), "a pattern matches no file"
+    assert [] == [each for paths in found for path in paths for each in impurities(path, allowed)]
 
 
 def test_every_test_says_what_fact_it_shows():

@@ -6,13 +6,23 @@ import asyncio
 import json
 import random
 import re
+import threading
 from contextlib import suppress
 
 import pytest
 import trio
 from attrs import define, field
 
-from quorum import NOW, CommandFailed, CommandMachine, Moment, QuorumError, command, open_session
+from quorum import (
+    NOW,
+    CommandFailed,
+    CommandMachine,
+    ConfigError,
+    Moment,
+    QuorumError,
+    command,
+    open_session,
+)
 from quorum.batteries import LeaseLost, hold
 from quorum.batteries import Lock as Lease
 from quorum.testing import SimulationFailed, simulate
@@ -501,3 +511,98 @@ def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
 
     monkeypatch.setattr("quorum.batteries.lock.TRUSTED", 5.0)
     assert "two at a time" in found_in(Lease, work_alone, seconds=6.0)
+
+
+def test_a_crash_cancels_the_workload_in_the_process_of_its_server():
+    """So no workload goes on with a replica that has stopped."""
+    cancelled = []
+
+    async def stay(client):
+        try:
+            await client.replica.do(Tickets.sell, client.name)
+            await trio.sleep(2)
+        except trio.Cancelled:
+            cancelled.append(client.name)
+            raise
+
+    report = simulate(Tickets, workload=stay, seeds=[1], servers=1)
+
+    assert 0 < len(cancelled) <= report["interrupted"]
+
+
+def test_a_machine_in_a_thread_runs_repeatably_without_one():
+    """A real thread would race with the virtual clock."""
+    threads = set()
+
+    class Slow(Counter):
+        in_thread = True
+
+        def command(self, entry):
+            threads.add(threading.current_thread())
+            return super().command(entry)
+
+    first, second = (simulate(Slow, workload=count, seeds=[1], seconds=2) for _ in range(2))
+
+    assert first == second
+    assert threads == {threading.current_thread()}
+
+
+@define
+class Unsavable:
+    """Its command stores a value that no snapshot can have."""
+
+    things: dict[str, int] = field(factory=dict)
+
+    @command
+    def keep(self) -> None:
+        self.things["a"] = object
+
+
+def test_a_state_that_cannot_be_saved_is_found():
+    """A server would only log that, and go on."""
+
+    class Text(Counter):
+        def snapshot(self):
+            return str(self.total)
+
+    class Broken(Counter):
+        def state_digest(self):
+            return b"%d" % self.total
+
+        def snapshot(self):
+            raise LookupError("not yet")
+
+    assert "`snapshot` has returned text" in found_in(Text)
+    assert re.search(r"LookupError in snapshot, line \d+: not yet", found_in(Broken))
+    assert "things" in found_in(Unsavable, lambda client: client.replica.do(Unsavable.keep))
+
+
+def test_a_server_that_stops_fails_the_run():
+    """The error of its machine is in the message."""
+
+    class Broken(Counter):
+        def restore(self, snapshot):
+            raise LookupError("not yet")
+
+    assert re.search(r"n\d has stopped: MachineFailed.*not yet", found_in(Broken))
+
+
+def test_mistakes_in_the_arguments_get_clear_errors():
+    """Each of them would otherwise pass unnoticed, or look like a difference between replicas."""
+    shared = Counter()
+
+    async def invariant(counter):
+        assert counter.total < 0
+
+    class Duck:
+        snapshot = restore = apply = None
+
+    with pytest.raises(TypeError, match="the same object each time"):
+        simulate(lambda: shared, workload=count)
+    with pytest.raises(TypeError, match="define it with `def`"):
+        simulate(Counter, workload=count, invariant=invariant)
+    with pytest.raises(ConfigError, match="does not inherit"):
+        simulate(Duck, workload=count)
+    assert "returned False" in found_in(Counter, invariant=lambda counter: counter.total < 5)
+    assert "define it with `async def`" in found_in(Counter, lambda _client: None)
+    assert "use `client.propose`" in found_in(Counter, buy_any)

@@ -70,6 +70,9 @@ def simulate(
 
     """
     require_valid(seconds=seconds, servers=servers)
+    for feature in features:
+        if not isinstance(feature, Feature):
+            raise TypeError(f"{feature!r:.100} is not a `Feature`: put it into one, and give that")
 
     async def play(run: Run) -> None:
         async with open_cluster(

@@ -31,6 +31,12 @@ from quorumkit.simulation.run import Run, describe, require_not_false
 STATES_KEPT_MAX: Final = 100
 """The newest states that are kept, to describe a difference. Older ones leave only a hash."""
 
+SHARING: Final = (
+    "state in a class attribute or a global variable, a result that is a part of the state, and a "
+    "read that changes it"
+)
+"""The causes of a difference besides those of `determinism.CAUSES`."""
+
 SNAPSHOT_INTERVAL: Final = 10
 """Entries between two snapshots of the reference. Servers only log it if a snapshot fails."""
 
@@ -57,7 +63,7 @@ class Reference:
         """Apply those entries that are new; fail the run if a server has got other results."""
         for index, result in enumerate(results, entries.first):
             if index > self.index:
-                with self._failing("State machine"):
+                with self._failing(f"State machine, at entry {index}"):
                     self._apply(entries.slice(index, index + 1))
             if self.run.failure is None and not _are_equal(result, self._results[index]):
                 how = describe_results(self._commands[index], result, self._results[index])
@@ -67,7 +73,7 @@ class Reference:
         """Fail the run if a server has another state at this index, or breaks the invariant."""
         if self.run.failure is not None:
             return
-        with self._failing("State machine"):
+        with self._failing(f"State machine of {name}, at entry {index}"):
             state = _state_of(machine)
             if _hash(state) != self._hashes[index]:
                 expected = self._states.get(index, b"")
@@ -107,7 +113,10 @@ class Reference:
                 require_not_false(self._invariant, self._invariant(inside(machine)))
 
     def _differs(self, name: NodeId, how: str) -> None:
-        self.run.fail(f"State Machine Safety: {name} differs from a replay of the log {how}")
+        self.run.fail(
+            f"State Machine Safety: {name} differs from a replay of the log {how}. Also look for "
+            f"{SHARING}"
+        )
 
     @contextmanager
     def _failing(self, title: str) -> Iterator[None]:
@@ -152,7 +161,14 @@ def inside(machine: StateMachine) -> Any:
 
 def _state_of(machine: StateMachine) -> bytes:
     """Return bytes that are equal for equal states."""
-    data = machine.state_digest() if machine.has_digest else machine.snapshot()
+    if machine.has_digest:
+        try:
+            data = machine.state_digest()
+        except Exception:
+            machine.snapshot()  # if this fails too, its error names the field
+            raise
+    elif isinstance(data := without_sessions(machine).snapshot(), str):
+        raise TypeError("`snapshot` has returned text: encode it as bytes")
     return data if isinstance(data, bytes) else b"".join(data)
 
 

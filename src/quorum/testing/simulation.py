@@ -18,8 +18,9 @@ from quorum.config import Config
 from quorum.core.messages import Members
 from quorum.errors import ProposalError, SessionExpired, Stopped
 from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import OnDisk, StateMachine
+from quorum.machine.state_machine import OnDisk, StateMachine, check_usable
 from quorum.net.memory import MemoryNetwork
+from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, with_sessions
 from quorum.testing.client import Client, work_once
 from quorum.testing.determinism import opened
@@ -99,6 +100,8 @@ def simulate(
     duration = FAULT_TIMEOUTS * config.election_timeout if seconds is None else seconds
     require_valid(seconds=duration, servers=servers, clients=clients)
     require_factory(machine)
+    if machine() is machine():
+        raise TypeError("`machine` returns the same object each time: each server needs a new one")
     if inspect.iscoroutinefunction(invariant):
         raise TypeError("the invariant is called between two commands: define it with `def`")
     with _reference_machine(machine) as sample:
@@ -195,7 +198,8 @@ def _with_sessions_if_plain(made: Any) -> Any:
 def _reference_machine(make: Callable[[], Any]) -> Iterator[StateMachine]:
     """Yield a state machine like the one that a server runs."""
     made = make()
-    if isinstance(made, StateMachine):
+    if isinstance(made, StateMachine) or field_names(type(made)) is None:
+        check_usable(made)
         machine = _with_sessions_if_plain(made)
     else:
         machine = with_sessions(made, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX)

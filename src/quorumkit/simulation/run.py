@@ -16,7 +16,16 @@ from attrs import define, field, frozen
 
 from quorumkit.errors import first_error
 
-LIBRARIES: Final = ("quorumkit", "quorum", "rumor", "catalog", "trio", "asyncio", "contextlib")
+LIBRARIES: Final = (
+    "quorumkit",
+    "quorum",
+    "rumor",
+    "catalog",
+    "trio",
+    "asyncio",
+    "contextlib",
+    "_pytest",
+)
 """An error message names the innermost line of code that is in none of these packages."""
 
 
@@ -150,8 +159,9 @@ def require_not_false(check: Callable[..., object], result: object) -> None:
 
 def describe(error: BaseException) -> str:
     """Return the type and the text of an error, and the line of the user's code that raised it."""
-    place = place_of(traceback.walk_tb(error.__traceback__))
-    text = f"{type(error).__name__}{place and ' '}{place}{str(error) and ': '}{error}"
+    kind, place = type(error).__name__, place_of(traceback.walk_tb(error.__traceback__))
+    said = str(error).removeprefix(f"{kind}: ")  # as the error of a command begins
+    text = f"{kind}{place and ' '}{place}{said and ': '}{said}"
     if "event loop" in str(error):
         return f"{text}: a workload runs on trio, not on asyncio"
     return text

@@ -6,7 +6,7 @@ trio has no public interface for this. The private names here are those that pyt
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import trio
@@ -29,16 +29,17 @@ def seeded(seed: int) -> Iterator[None]:
 @contextmanager
 def without_threads() -> Iterator[None]:
     """Call the functions directly that would run in threads; a virtual clock waits for none."""
-    to_thread, from_thread = trio.to_thread.run_sync, trio.from_thread.run
-    check_cancelled = trio.from_thread.check_cancelled
-    setattr(trio.from_thread, "check_cancelled", lambda: None)  # noqa: B010
-    setattr(trio.to_thread, "run_sync", _in_place)  # noqa: B010 - of another type than trio's
-    setattr(trio.from_thread, "run", _at_once)  # noqa: B010
-    try:
+    stand_ins: tuple[tuple[object, str, Callable[..., Any]], ...] = (
+        (trio.to_thread, "run_sync", _in_place),
+        (trio.from_thread, "run", _at_once),
+        (trio.from_thread, "run_sync", lambda call, *arguments, **_options: call(*arguments)),
+        (trio.from_thread, "check_cancelled", lambda: None),
+    )
+    with ExitStack() as stack:
+        for module, name, stand_in in stand_ins:
+            stack.callback(setattr, module, name, getattr(module, name))
+            setattr(module, name, stand_in)
         yield
-    finally:
-        trio.to_thread.run_sync, trio.from_thread.run = to_thread, from_thread
-        trio.from_thread.check_cancelled = check_cancelled
 
 
 def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
@@ -57,4 +58,7 @@ def _at_once(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
         call(*arguments).send(None)
     except StopIteration as done:
         return done.value
-    raise AssertionError(f"{call} waited, in a simulation in which nothing may")
+    raise RuntimeError(
+        "a simulation has no threads, so a function of `trio.from_thread.run` cannot wait: call it "
+        "from a task"
+    )

@@ -89,10 +89,14 @@ def require_valid(*, seconds: float, **counts: int) -> None:
 
 
 def require_factory(make: object) -> None:
-    """Raise `TypeError` for an object that was given in place of its class."""
+    """Raise `TypeError` unless this is a class or a function that makes an object for each node."""
     if not callable(make):
         raise TypeError(
             f"give the class {type(make).__name__}, not an object of it: each node makes its own"
+        )
+    if inspect.iscoroutinefunction(make):
+        raise TypeError(
+            f"{make.__name__} is async: give a class, of which each node makes an object"
         )
 
 
@@ -121,7 +125,8 @@ def _play(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
         error = first_error(errors)
         if isinstance(error, KeyboardInterrupt | SystemExit):
             raise error from None
-        run.failure = run.failure or Failure(describe(error), clock.current_time(), error)
+        if run.failure is None or isinstance(error, AssertionError):  # the cluster knows the cause
+            run.failure = Failure(describe(error), clock.current_time(), error)
     return run
 
 

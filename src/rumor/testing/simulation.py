@@ -92,6 +92,8 @@ def simulate(
     duration = FAULT_PERIODS * config.probe_interval if seconds is None else seconds
     require_valid(seconds=duration, members=members)
     require_factory(application)
+    if isinstance(application, type) and not hasattr(application, "run"):
+        raise TypeError(f"{application.__name__} needs the method `async def run(self, agent)`")
 
     async def play(run: Run) -> None:
         async with background_tasks() as nursery:

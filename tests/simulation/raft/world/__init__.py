@@ -1,4 +1,4 @@
-"""A deterministic simulation of a cluster under faults, for `quorum` or your state machine.
+"""A deterministic simulation of Raft's bare core under faults, with any state machine.
 
     from tests.simulation.raft.world import run
 

@@ -81,10 +81,6 @@ class Call:
     """The start time of that attempt."""
     unsure: bool = False
     """True if an earlier attempt may have been applied."""
-    on_done: Callable[[], None] | None = None
-    """A callback for the end of the call, used by external clients."""
-    refusal: Refuse | None = None
-    """The refusal, if the call was refused."""
     outcome: Outcome = Outcome.OPEN
     returned: float = float("inf")
     calls_at_return: int = 0
@@ -160,24 +156,6 @@ class Clients:
         self._open[self._tag] = calls
         return event, calls
 
-    def write(self, node: NodeId, now: float, command: bytes) -> tuple[Event, Call]:
-        """Start a write of an external client, which may set `Call.on_done`."""
-        self._tag += 1
-        call = Call(node, self._tag, "", self._tag, now, self.acknowledged)
-        self.calls.append(call)
-        self._open[self._tag] = [call]
-        return Proposed(self._tag, (command,)), call
-
-    def read(
-        self, node: NodeId, now: float, floor: Index, *, lease: bool, max_age: float
-    ) -> tuple[Event, Call]:
-        """Start a read of an external client; it must see all entries up to `floor`."""
-        self._tag += 1
-        call = Call(node, self._tag, "", None, now, floor)
-        self.calls.append(call)
-        self._open[self._tag] = [call]
-        return ReadRequested(self._tag, lease=lease, max_age=max_age), call
-
     def ask_in(self, session: Session, node: NodeId, now: float) -> tuple[Event, list[Call]]:
         """Open a session, send a new command in it, or repeat the last one."""
         self._tag += 1
@@ -227,7 +205,6 @@ class Clients:
         """End a refused request as failed, or as unknown if it may have been written."""
         unknown = refuse.reason is Refusal.UNKNOWN
         for call in self._open.pop(refuse.tag, ()):
-            call.refusal = refuse
             if unknown:
                 self._close(call, Outcome.UNKNOWN, float("inf"))
             else:
@@ -342,5 +319,3 @@ class Clients:
         kind = "session" if call.opening else "read" if call.unique is None else "write"
         self.counts[kind] += 1
         self.counts[outcome.value] += 1
-        if call.on_done is not None:
-            call.on_done()

@@ -8,7 +8,7 @@ forgets all writes but the last).
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
@@ -71,12 +71,6 @@ class Workload:
         """Return True if this result shows that something was done twice."""
         del command, result
         return False
-
-    def check(self, machine: StateMachine) -> None:
-        """Check a replica that has just applied a run, or restored a snapshot."""
-
-    def judge(self, machines: Sequence[StateMachine]) -> None:
-        """Check the healthy replicas at the end of a run; all have applied the same entries."""
 
 
 class ListsWorkload(Workload):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.simulation.raft.world import player
 from tests.simulation.raft.world.report import Report
-from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Remark, Step
+from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Step
 
 
 def write(directory: Path, report: Report) -> None:
@@ -39,7 +39,5 @@ def text(records: Iterable[Record]) -> Iterator[str]:
                     yield f"{head}   > {effect}"
             case Flight(fate=Fate.LOST):
                 yield f"{where} x lost on its way to {record.to}: {record.text}"
-            case Remark(text=said):
-                yield f"{where} {said}"
             case Note(until=until):
                 yield f"{where} {record.text}" + ("" if until is None else f" until {until:.4f}")

@@ -17,7 +17,7 @@ from typing import Any
 
 from quorum.core.messages import NodeId
 from tests.simulation.raft.world.story import describe_fault
-from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Remark, Scene
+from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Scene
 
 LOST_FRAMES = 3
 """Frames for which a message that is lost at once can be seen."""
@@ -43,9 +43,7 @@ def page(records: Sequence[Record], *, title: str, subtitle: str = "") -> str:
 
 def _is_shown(record: Record) -> bool:
     """Return True if the record gets its own frame. A start is shown by its scene."""
-    return isinstance(record, Scene | Remark) or (
-        isinstance(record, Note) and record.text != "starts"
-    )
+    return isinstance(record, Scene) or (isinstance(record, Note) and record.text != "starts")
 
 
 def _frame(record: Record) -> dict[str, Any]:
@@ -77,8 +75,6 @@ def _frame(record: Record) -> dict[str, Any]:
                 ),
                 "weight": 2,
             }
-        case Remark(time, client, text):
-            return {"time": time, "what": "client", "told": f"{client} {text}.", "weight": 1}
         case _:
             raise AssertionError(record)
 

@@ -24,8 +24,6 @@ class Finding:
     promise: str
     detail: str
     replay: str
-    cause: BaseException | None = None
-    """The exception, with its traceback."""
 
     def __str__(self) -> str:
         return (

@@ -1,8 +1,7 @@
 """Records a run, as a hash for comparing runs and optionally as a list of records.
 
 The records are in chronological order: a server's events and effects (`Step`), its resulting state
-(`Scene`), messages (`Flight`), faults (`Note`) and client operations (`Remark`). `pages` and
-`player` render them.
+(`Scene`), messages (`Flight`) and faults (`Note`). `pages` and `player` render them.
 """
 
 from __future__ import annotations
@@ -92,17 +91,7 @@ class Note:
     """The links that carry nothing from now on; None: as before."""
 
 
-@frozen
-class Remark:
-    """A client's description of one of its operations."""
-
-    time: float
-    node: NodeId
-    """The client's name."""
-    text: str
-
-
-Record: TypeAlias = Step | Scene | Flight | Note | Remark
+Record: TypeAlias = Step | Scene | Flight | Note
 
 
 @define
@@ -184,11 +173,6 @@ class Trace:
         flight = Flight(now, sender, to, brief(message), arrival, fate, kind, label)
         self.records.append(flight)
         return flight
-
-    def remark(self, now: float, client: str, text: str) -> None:
-        """Record a client's operation."""
-        if self.keep:
-            self.records.append(Remark(now, client, text))
 
     @staticmethod
     def ended(flight: Flight | None, *, arrived: bool) -> None:

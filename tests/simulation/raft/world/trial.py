@@ -10,11 +10,11 @@ entry: it must give the same results.
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from attrs import define, field
+from attrs import define
 
 from quorum.config import Config
 from quorum.core.messages import Members
@@ -41,9 +41,6 @@ CLIENTS_MAX = 4
 
 PATIENCE = 100
 """Election timeouts that a repaired majority may take to recover."""
-
-CALM = 3
-"""Election timeouts for which external clients continue after the repair."""
 
 
 def run(
@@ -81,7 +78,6 @@ def prepare(
     faults: Faults | None = None,
     config: Config | None = None,
     trace: bool = False,
-    seconds: float = 0.0,
 ) -> Trial:
     """Create a trial. Settings that are not given are drawn from the seed."""
     random = Random(seed)
@@ -100,7 +96,7 @@ def prepare(
         workload=workload,
         trace=Trace(keep=trace),
     )
-    return Trial(seed, steps, nodes, world, Nemesis(world), seconds=seconds)
+    return Trial(seed, steps, nodes, world, Nemesis(world))
 
 
 @define
@@ -112,32 +108,20 @@ class Trial:
     size: int
     world: World
     nemesis: Nemesis
-    clients: bool = True
-    """True if the trial runs its own clients; otherwise the caller supplies the requests."""
     stopped: bool = False
     """True once clients must stop making requests."""
-    seconds: float = 0.0
-    """Virtual time with faults, at least."""
-    found: Report = field(factory=lambda: Report(seeds=1))
-    """The report, which is complete when the run has ended."""
 
     def report(self) -> Report:
         """Run the trial to its end and return the report."""
-        for _ in self.play():
-            pass
-        return self.found
-
-    def play(self) -> Iterator[None]:
-        """Run the trial, and yield after each event so that the caller can act."""
-        world, report = self.world, self.found
+        world, report = self.world, Report(seeds=1)
         try:
-            yield from self.chaos()
-            yield from self._settle()
+            self._chaos()
+            self._settle()
             self._judge()
         except Violation as violation:
-            self._found(violation.promise, violation.detail, violation.__cause__)
+            report.violations.append(self._finding(violation.promise, violation.detail))
         except Exception as error:  # noqa: BLE001 - whatever a core or machine raises is a finding
-            self._found("No exception", where(error), error)
+            report.violations.append(self._finding("No exception", where(error)))
         report.steps, report.inputs = world.steps, world.inputs
         report.commits = world.observer.commit
         report.operations = world.clients.counts
@@ -145,28 +129,25 @@ class Trial:
         report.simulated = report.shortest = world.now
         report.digests[self.seed] = world.trace.digest
         report.timeline = world.trace.records
+        return report
 
-    def _found(self, promise: str, detail: str, cause: BaseException | None) -> None:
+    def _finding(self, promise: str, detail: str) -> Finding:
         replay = (
             f"python -m tests.simulation raft --first {self.seed} --seeds 1 --steps {self.steps} "
             f"--nodes {self.size} --trace"
         )
         world = self.world
         world.trace.note(world.now, "", f"VIOLATION of {promise}: {detail}")
-        self.found.violations.append(
-            Finding(self.seed, world.steps, world.now, promise, detail, replay, cause)
-        )
+        return Finding(self.seed, world.steps, world.now, promise, detail, replay)
 
     # Phase 1
 
-    def chaos(self) -> Iterator[None]:
+    def _chaos(self) -> None:
         """Run the clients while faults are injected."""
-        if self.clients:
-            self._begin_clients()
+        self._begin_clients()
         self.nemesis.begin()
-        while self.world.steps < self.steps or self.world.now < self.seconds:
+        while self.world.steps < self.steps:
             self.world.advance()
-            yield
 
     def _begin_clients(self) -> None:
         world = self.world
@@ -224,7 +205,7 @@ class Trial:
 
     # Phase 2
 
-    def _settle(self) -> Iterator[None]:
+    def _settle(self) -> None:
         world = self.world
         protected = world.config.tuning.pre_vote and world.config.tuning.check_quorum
         changing = "members" in world.faults.timed
@@ -233,23 +214,16 @@ class Trial:
             return  # without both, a removed server may disturb the others for ever (thesis 4.2.3)
         begin = world.now
         limit = begin + PATIENCE * world.config.election_timeout
-        if self.clients:
-            acknowledged = partial(self._acknowledged_since, begin)
-            yield from self._wait(limit, acknowledged, "a new write is acknowledged")
-        else:
-            while world.now < begin + CALM * world.config.election_timeout:
-                world.advance()
-                yield
+        self._wait(limit, partial(self._acknowledged_since, begin), "a new write is acknowledged")
         self.stopped = True
-        yield from self._wait(limit, partial(self._converged, whole), "all healthy servers agree")
-        yield from self._wait(limit, partial(self._answered, whole), "every call is answered")
+        self._wait(limit, partial(self._converged, whole), "all healthy servers agree")
+        self._wait(limit, partial(self._answered, whole), "every call is answered")
 
-    def _wait(self, limit: float, done: Callable[[], bool], what: str) -> Iterator[None]:
+    def _wait(self, limit: float, done: Callable[[], bool], what: str) -> None:
         world = self.world
         while not done():
             for _ in range(20):
                 world.advance()
-                yield
             if world.now > limit:
                 if world.counts["members"] and self.nemesis.needs_lost_disk():
                     world.counts["majority of disks lost"] = 1
@@ -319,8 +293,6 @@ class Trial:
             if node.up and node.applied >= last and state_bytes(node.machine) != replayed:
                 how = describe_difference(world.applied, last, state_bytes(node.machine), replayed)
                 raise Violation("State Machine Safety", f"{node.id} differs from a replay {how}")
-        latest = [node.machine for node in world.nodes.values() if node.up and node.applied >= last]
-        world.workload.judge(latest)
 
 
 def where(error: Exception) -> str:

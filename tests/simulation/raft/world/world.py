@@ -365,7 +365,6 @@ class World:
             case Apply(entries):
                 self._apply(node, entries)
                 node.applied = entries.last
-                self.workload.check(node.machine)
                 self.post(node, Applied(node.applied))
             case Snapshot(mark):
                 self._take(node, mark, node.machine.snapshot())
@@ -375,7 +374,6 @@ class World:
                 node.version = mark.version
                 restore_bytes(node.machine, data)
                 node.applied = mark.index
-                self.workload.check(node.machine)
                 self.clients.restored(node.id, mark.index)
                 self.post(node, Applied(mark.index))
         node.tasks.popleft()

@@ -1,0 +1,302 @@
+"""The three `simulate` functions treat workloads, errors and seeds alike."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+import subprocess
+import sys
+import time
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+from attrs import define, frozen
+
+import catalog
+import catalog.testing
+import quorum
+import quorum.testing
+import rumor
+import rumor.testing
+from quorumkit.simulation.seeds import SEED, SimulationFailed
+
+
+@define
+class Total:
+    value: int = 0
+
+    @quorum.command
+    def add(self) -> None:
+        self.value += 1
+
+
+@frozen
+class Row:
+    name: str
+
+
+ROWS = catalog.Table("rows", Row, "name")
+
+
+@frozen
+class Put(catalog.Command[None]):
+    def apply(self, db):
+        db[ROWS].put(Row("a"))
+
+
+def of_quorum(work, **options):
+    async def workload(client):
+        await client.replica.do(Total.add)
+        await work()
+
+    return quorum.testing.simulate(Total, workload=workload, **{"clients": 1, **options})
+
+
+def of_rumor(work, outcome=lambda _running: None, **options):
+    class Application:
+        async def run(self, _agent):
+            await trio.sleep(0.1)
+            await work()
+
+    return rumor.testing.simulate(Application, outcome=outcome, members=2, **options)
+
+
+def of_catalog(work, **options):
+    async def workload(node):
+        await node.do(Put())
+        await work()
+
+    feature = catalog.Feature("rows", [ROWS], [Put])
+    return catalog.testing.simulate(feature, workload=workload, servers=1, clients=0, **options)
+
+
+SIMULATORS = {"quorum": of_quorum, "rumor": of_rumor, "catalog": of_catalog}
+
+EXPECTED = {
+    of_quorum: quorum.Indeterminate,
+    of_rumor: rumor.Overloaded,
+    of_catalog: catalog.Unavailable,
+}
+
+
+@pytest.fixture(params=SIMULATORS)
+def simulate(request):
+    """Return a function that runs some work after each call to one package, in one short run."""
+    return partial(SIMULATORS[request.param], seeds=[4], seconds=2)
+
+
+async def rest():
+    await trio.sleep(0.1)
+
+
+async def throw(error):
+    raise error
+
+
+def failure_of(simulate, work, **options):
+    with pytest.raises(SimulationFailed) as caught:
+        simulate(work, **options)
+    return str(caught.value)
+
+
+def test_there_is_one_class_of_failure():
+    """A test that uses several packages catches one."""
+    for package in (quorum.testing, rumor.testing, catalog.testing):
+        assert package.SimulationFailed is SimulationFailed
+
+
+def test_the_report_counts_runs_workloads_and_faults(simulate):
+    """The names are the same in all packages."""
+    counts = simulate(rest, seeds=[0, 1], seconds=10)
+
+    assert counts["runs"] == 2
+    assert counts["completed"] > 0
+    assert counts["crashes"] + counts["partitions"] + counts["losses"] > 0
+
+
+def test_expected_errors_from_nested_nurseries_only_interrupt_a_workload(simulate):
+    """The workload starts again."""
+    calls = count()
+
+    async def work():
+        if next(calls) == 0:
+            async with trio.open_nursery() as outer, trio.open_nursery() as inner:
+                outer.start_soon(throw, trio.TooSlowError())
+                inner.start_soon(throw, EXPECTED[simulate.func]("a fault"))
+
+    counts = simulate(work)
+
+    assert counts["interrupted"] > 0
+    assert counts["completed"] > 0
+
+
+def test_an_expected_error_hides_no_other_one_in_its_group(simulate):
+    """The failure names the unexpected error, its line, and the command that repeats the run."""
+
+    async def work():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(throw, EXPECTED[simulate.func]("a fault"))
+            nursery.start_soon(throw, KeyError("mine"))
+
+    said = failure_of(simulate, work)
+
+    assert re.match(r"seed 4: Workload: KeyError in throw, line \d+: 'mine'\n  after ", said)
+    assert re.search(rf"repeat it: {SEED}=4 python -m pytest '\S+test_seeds.py::\S+'$", said)
+
+
+@pytest.mark.parametrize(
+    ("simulator", "error"),
+    [
+        (of_quorum, quorum.ConfigError),
+        (of_rumor, rumor.MetaTooLarge),
+        (of_catalog, catalog.ConfigError),
+    ],
+)
+def test_an_error_of_the_package_that_no_fault_causes_is_not_expected(simulator, error):
+    """It is a mistake of the workload."""
+    assert error.__name__ in failure_of(simulator, partial(throw, error("mine")), seconds=2)
+
+
+def test_a_failure_of_pytest_gets_its_seed(simulate):
+    """`pytest.fail` and `pytest.raises` do not raise an `Exception`."""
+
+    async def work():
+        pytest.fail("mine")
+
+    assert re.match(r"seed 4: Failed in work, line \d+: mine", failure_of(simulate, work))
+
+
+def test_an_outcome_may_be_async_and_may_return_false(simulate):
+    """Neither passes unnoticed."""
+
+    async def wrong(*_states):
+        return False
+
+    assert "Outcome: AssertionError: wrong returned False" in failure_of(
+        simulate, rest, outcome=wrong
+    )
+
+
+def test_workloads_that_are_always_interrupted_have_tested_nothing(simulate):
+    """The failure names their last error."""
+    said = failure_of(simulate, lambda: throw(trio.TooSlowError("late")))
+
+    assert re.search("nothing was tested; the last error was TooSlowError in throw.*late", said)
+
+
+@pytest.mark.parametrize("simulator", [of_quorum, of_catalog])
+def test_workloads_that_hang_are_reported_with_their_line(simulator):
+    """That is a failure if none was completed, and a warning if they stop working later."""
+    calls = count()
+
+    async def hang():
+        await trio.sleep_forever()
+
+    async def hang_later():
+        if next(calls):
+            await hang()
+
+    options = {"seeds": [0], "seconds": 2}
+    assert "one was waiting in hang, line" in failure_of(simulator, hang, **options)
+    with pytest.warns(UserWarning, match="came to wait for ever.*waiting in hang, line"):
+        assert simulator(hang_later, **options)["unfinished"] == 1
+
+
+def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):
+    """Virtual time would stand still for ever."""
+    monkeypatch.setattr("quorumkit.simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
+
+    async def spin():
+        while True:
+            await trio.lowlevel.checkpoint()
+
+    assert re.search(r"a loop in spin, line \d+ never waits", failure_of(simulate, spin))
+
+
+def test_real_sleep_is_skipped_with_a_warning(simulate):
+    """The warning names the line, and `time.sleep` works again afterwards."""
+    real = time.sleep
+
+    async def doze():
+        time.sleep(30)  # noqa: ASYNC251 - the mistake
+
+    with pytest.warns(UserWarning, match=r"`time.sleep` in doze, line \d+ was skipped") as caught:
+        simulate(doze)
+
+    assert caught[0].filename == __file__
+    assert time.sleep is real
+
+
+def test_the_threads_of_trio_are_called_directly(simulate):
+    """They can call back into the loop, too."""
+
+    async def work():
+        now = trio.current_time()
+        assert await trio.to_thread.run_sync(trio.from_thread.run_sync, trio.current_time) == now
+
+    assert simulate(work)["completed"] > 0
+
+
+def test_asyncio_in_a_workload_gets_a_hint(simulate):
+    """Python's own error does not mention trio."""
+    assert "runs on trio, not on asyncio" in failure_of(simulate, lambda: asyncio.sleep(1))
+
+
+def test_invalid_arguments_are_refused(simulate, monkeypatch):
+    """None of them gives a run that passes without testing anything, or never ends."""
+    with pytest.raises(TypeError, match=r"give `range\(5\)`"):
+        simulate(rest, seeds=5)
+    with pytest.raises(ValueError, match="`seeds` is empty"):
+        simulate(rest, seeds=[])
+    with pytest.raises(ValueError, match="must be finite"):
+        simulate(rest, seconds=float("inf"))
+    monkeypatch.setenv(SEED, "x")
+    with pytest.raises(ValueError, match="must be a whole number"):
+        simulate(rest)
+
+
+def test_the_environment_selects_one_seed_and_keeps_the_warnings(simulate, monkeypatch):
+    """Without it the warnings that the faults cause are suppressed."""
+    shown = set()
+
+    async def work():
+        shown.add(logging.getLogger("quorum").isEnabledFor(logging.WARNING))
+
+    counts = simulate(work, seeds=[7])
+    assert shown == {False}
+    monkeypatch.setenv(SEED, "7")
+    assert simulate(work, seeds=range(3)) == counts
+    assert shown == {False, True}
+
+
+def print_runs():
+    """Print the time of each completed workload, for a run of each package."""
+
+    async def work():
+        print(trio.current_time())
+
+    for simulator in SIMULATORS.values():
+        print(simulator(work, seeds=[1], seconds=15))
+
+
+@pytest.mark.long
+def test_a_seed_gives_the_same_run_in_each_process():
+    """Their sets of text have different orders."""
+    first, second = (
+        subprocess.run(
+            [sys.executable, "-c", f"from {Path(__file__).stem} import *; print_runs()"],
+            cwd=Path(__file__).parent,
+            env={**os.environ, "PYTHONHASHSEED": hash_seed},
+            capture_output=True,
+            check=True,
+        ).stdout
+        for hash_seed in "12"
+    )
+
+    assert first == second
+    assert first.count(b"\n") > 20
