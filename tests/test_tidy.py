@@ -152,6 +152,8 @@ def impurities(path: Path, allowed: set[str]) -> Iterator[str]:
         modules = []
         if isinstance(statement, ast.Import):
             modules = [alias.name for alias in statement.names]
+        elif ast.unparse(statement) == "from random import Random":
+            continue  # a generator with a seed is deterministic
         elif isinstance(statement, ast.ImportFrom):
             modules = [statement.module or ""]
         for module in modules:
@@ -170,7 +172,7 @@ def impurities(path: Path, allowed: set[str]) -> Iterator[str]:
     ("patterns", "allowed"),
     [
         (["src/*/core/**/*.py", "src/quorum/pending/*.py", "src/quorum/codec.py"], set()),
-        (["tests/simulation/raft/world/*.py"], {"random", "cbor2"}),
+        (["tests/simulation/raft/world/*.py"], {"cbor2"}),
         (
             [
                 "src/*/testing/simulat*.py",
@@ -180,7 +182,7 @@ def impurities(path: Path, allowed: set[str]) -> Iterator[str]:
                 "src/quorumkit/simulation/faults.py",
                 "src/quorumkit/simulation/run.py",
             ],
-            {"random", "trio"},  # their trio has a virtual clock and a seeded order of tasks
+            {"trio"},  # their trio has a virtual clock and a seeded order of tasks
         ),
     ],
     ids=["cores", "the simulator of the core", "simulate"],

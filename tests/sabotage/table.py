@@ -18,6 +18,7 @@ from tests.sabotage import (
     replicas,
     replication,
     sessions,
+    simulators,
     storage,
 )
 from tests.sabotage.rows import Row
@@ -39,6 +40,7 @@ CHAPTERS = (
     access,
     kernel,
     api,
+    simulators,
 )
 
 ROWS: dict[str, Row] = {

@@ -7,16 +7,19 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
 from quorum.config import Config
+from quorum.core.messages import Members
 from quorum.machine.state_machine import CommandMachine
 from quorum.storage.journal_files import JournalFiles
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.soak import soak
 from tests.simulation.raft.world import Faults, Report, run
 from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.nemesis import Nemesis
 
 
 @pytest.mark.long
@@ -227,3 +230,20 @@ def test_a_forwarded_change_does_not_outlive_the_repair():
 def test_the_rejection_of_an_old_term_answers_no_round_of_the_new_one():
     """The same server led both terms, and used the round's number twice."""
     assert run(2015119, steps=600, nodes=5).violations == []
+
+
+def test_progress_is_not_required_without_an_electable_server():
+    """The newest log belongs to a server that it has removed, and the others need its vote."""
+    old = SimpleNamespace(members=(1, Members(voters=("n1", "n2", "n3"))), newest=(1, 5))
+    new = SimpleNamespace(members=(6, Members(voters=("n2", "n3"))), newest=(1, 6))
+    node = SimpleNamespace(up=True, disk=SimpleNamespace(server_id=""))
+
+    class Knowing(Nemesis):
+        def _log(self, node):
+            return new if node.id == "n1" else old
+
+    nodes = {name: SimpleNamespace(id=name, **vars(node)) for name in ("n1", "n2", "n3")}
+    nemesis = Knowing(SimpleNamespace(nodes=nodes))
+
+    assert not nemesis._electable({"n1", "n2"})
+    assert nemesis._electable({"n2", "n3"})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from math import inf
 from random import Random
 from typing import Any, Final, Generic, TypeVar
@@ -73,13 +74,13 @@ class Client(Generic[M]):
     async def read(self, look: Callable[[M], T], *, lease: bool = False, max_age: float = 0.0) -> T:
         """Pass a read barrier at a server, and return the result of `look` for the machine there.
 
-        See `Server.read_barrier` for `lease`, `max_age` and the errors.
+        The result is copied. See `Server.read_barrier` for `lease`, `max_age` and the errors.
         """
         if self.random.random() < 0.5:
             self._next = None
         async with self._asking(Unavailable("there was no answer in time: ask again")) as server:
             await server.read_barrier(lease=lease, max_age=max_age)
-            result: T = self._cluster.look(server.id, look)
+            result: T = deepcopy(self._cluster.look(server.id, look))
         return result
 
     def unique(self) -> int:

@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -216,6 +217,19 @@ def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):
             await trio.lowlevel.checkpoint()
 
     assert re.search(r"a loop in spin, line \d+ never waits", failure_of(simulate, spin))
+
+
+def test_a_loop_that_swallows_its_cancellation_is_logged(monkeypatch, caplog):
+    """Nothing can end it, so the log says why the simulation hangs."""
+    monkeypatch.setattr("quorumkit.simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
+
+    async def spin():
+        while "simulate cannot end, because a loop in spin" not in caplog.text:
+            with suppress(BaseException):
+                await trio.lowlevel.checkpoint()
+
+    monkeypatch.setenv(SEED, "0")  # so that the run is not repeated
+    assert "never waits" in failure_of(of_rumor, spin)
 
 
 def test_real_sleep_is_skipped_with_a_warning(simulate):
