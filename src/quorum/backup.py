@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 
 import trio
@@ -11,9 +10,9 @@ from attrs import evolve
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, Index, Members
 from quorum.errors import StorageError
-from quorum.storage import CHUNK_BYTES, Storage
-from quorum.storage.disk import Disk, RealDisk
-from quorum.storage.snapshot_file import SnapshotFile, check_snapshot, check_snapshot_format
+from quorum.storage import Storage
+from quorum.storage.disk import Disk
+from quorum.trio.backup_file import open_backup
 from quorum.trio.recovery import begin_recovery
 
 __all__ = ["restore"]
@@ -43,13 +42,7 @@ async def restore(
         OSError: the file cannot be read.
 
     """
-    with closing((disk or RealDisk()).open(Path(path))) as source:
-        check_snapshot_format(str(path), source)
-        try:
-            backup = check_snapshot(source)
-        except ValueError as error:
-            raise StorageError(f"{path} is not an intact backup: {error}") from None
-        mark, data = backup.mark, SnapshotFile(source, backup.start, backup.size)
+    with open_backup(Path(path), disk) as (mark, chunks):
         found = Recovered(mark.term, None, mark, Entries(mark.index + 1), mark.term)
         order = begin_recovery(found, getattr(storage, "node", None), members, first_index)
         try:
@@ -60,8 +53,8 @@ async def restore(
                 )
             incoming = await storage.receive_snapshot(mark)
             try:
-                for offset in range(0, data.size, CHUNK_BYTES):
-                    await incoming.write(data.read(offset, CHUNK_BYTES))
+                for chunk in chunks:
+                    await incoming.write(chunk)
                 await incoming.save()
             finally:
                 incoming.discard()

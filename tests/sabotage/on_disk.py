@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorum.machine.sessions import StoredSessions
-from quorum.sqlite import connection
+from quorum.sqlite import writer
 from quorum.trio.applier import Applier
 from tests.sabotage.rows import Named, broken
 
@@ -29,4 +29,4 @@ def sessions_not_stored(patch):
 @broken(Named(f"{DATABASE}::test_a_full_disk_is_no_result_even_if_the_command_catches_it"))
 def caught_disk_error_forgotten(patch):
     """Lets a command go on after an error that only this server has."""
-    patch.setattr(connection, "is_local", lambda _error: False)
+    patch.setattr(writer, "is_local", lambda _error: False)

@@ -142,6 +142,9 @@ class Replicated(StateMachine, Generic[S]):
         """Call a function that reads the object."""
         return question(self.state)
 
+    def attach(self, replica: Any, start: Callable[..., None]) -> None:
+        """Learn of the `Replica` that serves this machine. `start` runs a task beside it."""
+
     def find(self, path: Path, method: Callable[..., Any]) -> Command:
         """Return the command for `method` of the object at this field path.
 

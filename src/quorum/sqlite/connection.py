@@ -1,81 +1,54 @@
-"""The connection on which commands run. It makes them atomic and deterministic.
+"""The connections that an application's methods get as `self.db`, and the one for queries.
 
-Several commands share one transaction, and each has a savepoint. Servers group the commands
-differently, and restart at different times, so nothing that a command sees may depend on the
-transaction or on the connection's history. What cannot be made equal is refused.
+A connection serves many calls, so nothing that one call opens or sets may outlive it. Cursors are
+closed at its end. Settings are refused, except in `Database.prepare_connection`.
 """
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from functools import partial
-from hashlib import shake_128
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
-from quorum.errors import MachineFailed
-from quorum.machine.local_errors import is_local
+Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
+"""See `Database.prepare_connection`."""
 
-PREFIX: Final = "quorum_"
-"""The beginning of the names of our own table and savepoint."""
+STEPS_MAX: Final = 200_000_000
+"""Steps of SQLite's virtual machine, some seconds, after which a command's statement fails."""
 
-_DATE_FUNCTIONS: Final = {"date": 1, "time": 1, "datetime": 1, "julianday": 1, "unixepoch": 1}
-_DATE_FUNCTIONS.update(strftime=2, timediff=2)
-"""SQLite's date functions, and the number of arguments below which they use the current time."""
+QUERY_STEPS_MAX: Final = 10 * STEPS_MAX
+"""The same for all statements of a query, whose caller can also cancel it."""
 
-_LOCAL_TIMES: Final = frozenset({"now", "localtime", "utc"})
-_CLOCKS: Final = ("current_date", "current_time", "current_timestamp")
-_NO_CLOCK: Final = "depends on the clock or the time zone: pass the time as an argument"
-_LOCAL_FUNCTIONS: Final = {
-    "total_changes": 0,
-    "sqlite_version": 0,
-    "sqlite_source_id": 0,
-    "sqlite_compileoption_get": 1,
-    "sqlite_compileoption_used": 1,
-    "sqlite_offset": 1,
-    "fts3_tokenizer": 1,
-    "fts5_source_id": 0,
-}
-"""Functions that describe one server, and their numbers of arguments."""
+PROGRESS_STEPS: Final = 100_000
+"""Steps, some milliseconds, after which SQLite asks whether a statement may go on."""
 
-_ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
-_ROWID_MAX: Final = 2**63 - 1
-"""After this row ID SQLite chooses random ones, or reports a full disk."""
-
-_LOCAL_TABLES: Final = (PREFIX, "dbstat", "sqlite_dbpage", "sqlite_stmt")
-_SCHEMA_PRAGMAS: Final = frozenset(
-    {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"}
-    | {"foreign_key_check"}
+DESCRIBING_PRAGMAS: Final = frozenset(
+    {"table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo"}
+    | {"foreign_key_list", "foreign_key_check", "quick_check", "integrity_check"}
 )
-_EXTENSION_PRAGMAS: Final = frozenset({"data_version", "page_size"})
-"""Pragmas that SQLite's own extensions read, such as the full-text search."""
+"""Pragmas whose argument names a table or an index. They set nothing."""
 
-_TABLE_IS_SECOND: Final = frozenset(
-    {sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_CREATE_TRIGGER}
-    | {sqlite3.SQLITE_SAVEPOINT}
+_SETTERS: Final = (
+    *("create_function", "create_aggregate", "create_window_function", "create_collation"),
+    *("set_authorizer", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
+    *("enable_load_extension", "load_extension", "deserialize", "interrupt", "close"),
 )
-_USES_ROWS: Final = frozenset({sqlite3.SQLITE_READ, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
-_DEFERRED: Final = re.compile(r"(?is)\b(create|alter)\b.*\binitially\s+deferred\b")
+_OUTLIVES: Final = "would outlive this call: make settings in `prepare_connection`"
 
 
-def _watched(method: Callable[..., Any]) -> Any:
-    """Wrap a method of a cursor, so that its connection sees each error before the command does."""
+def watched(method: Callable[..., Any]) -> Any:
+    """Wrap a method of a cursor, so that its connection sees each error before the caller does."""
 
     def call(cursor: Cursor, *args: Any, **kwargs: Any) -> Any:
         connection: Any = cursor.connection
-        connection.check_usable()
+        connection.before_step(cursor)
         try:
-            result = method(cursor, *args, **kwargs)
+            return method(cursor, *args, **kwargs)
         except (sqlite3.Error, MemoryError) as error:
             problem = connection.judge(error)
-        else:
-            if cursor.lastrowid == _ROWID_MAX:
-                connection.problem = f"the row ID {_ROWID_MAX} is reserved"
-            return result
         raise problem
 
     return call
@@ -84,12 +57,8 @@ def _watched(method: Callable[..., Any]) -> Any:
 class Cursor(sqlite3.Cursor):
     """A cursor of a `Connection`."""
 
-    execute = _watched(sqlite3.Cursor.execute)
-    executemany = _watched(sqlite3.Cursor.executemany)
-    fetchone = _watched(sqlite3.Cursor.fetchone)
-    fetchmany = _watched(sqlite3.Cursor.fetchmany)
-    fetchall = _watched(sqlite3.Cursor.fetchall)
-    __next__ = _watched(sqlite3.Cursor.__next__)
+    execute = watched(sqlite3.Cursor.execute)
+    executemany = watched(sqlite3.Cursor.executemany)
 
     def executescript(self, script: str, /) -> Cursor:
         """Run several statements. Unlike in `sqlite3`, this does not commit."""
@@ -99,37 +68,42 @@ class Cursor(sqlite3.Cursor):
 
 
 class Connection(sqlite3.Connection):
-    """The one connection that writes a server's database."""
+    """The common part of `Reader` and `quorum.sqlite.writer.Writer`."""
 
-    def __init__(self, path: Path) -> None:
-        super().__init__(path, isolation_level=None, check_same_thread=False)
-        self.fault: BaseException | None = None
-        """The error of this computer, after which nothing is committed any more."""
-        self.problem = ""
-        """The reason why the command under way must be undone, even if it succeeds."""
+    _cursor_class: type[Cursor] = Cursor
+
+    def __init__(self, path: Path, prepare: Prepare, *, mode: str) -> None:
+        # Tracers replace `sqlite3.connect` by a function that returns a proxy, so it is never used.
+        uri = f"{path.absolute().as_uri()}?mode={mode}"
+        super().__init__(uri, uri=True, isolation_level=None, check_same_thread=False)
         self._own = sqlite3.Cursor(self)
-        self._is_trusted = self._in_command = self._changes_tables = False
+        self._is_trusted, self._in_call = True, False
+        self.is_guarded = True
+        """False lets a test's invariants use the connection between two calls."""
         self._refusal = ""
-        self._cursors: WeakSet[Cursor] = WeakSet()
-        self._seed, self._draws = "", 0
-        self._dates = sqlite3.connect(":memory:", check_same_thread=False)
+        """The reason why a callback has made the statement under way fail."""
+        self._opened: WeakSet[Any] = WeakSet()
+        with ExitStack() as on_error:
+            on_error.callback(self.dispose)
+            self._set_up(prepare)
+            on_error.pop_all()
+        self._factories = self.row_factory, self.text_factory
+        self.row_factory, self.text_factory = None, str
+        self.set_progress_handler(self._must_stop, PROGRESS_STEPS)
         self.set_authorizer(self._authorize)
-        self.create_function("random", 0, self._random)
-        self.create_function("randomblob", 1, self._random_bytes)
-        for name in _DATE_FUNCTIONS:
-            self.create_function(name, -1, partial(self._date, name), deterministic=True)
-        for name in _CLOCKS:
-            self.create_function(name, 0, partial(self._refuse, f"{name} {_NO_CLOCK}"))
-        for name, arity in _LOCAL_FUNCTIONS.items():
-            self.create_function(name, arity, partial(self._refuse, f"{name}() differs by server"))
+        self._is_trusted = False
 
-    # For commands.
+    def _set_up(self, prepare: Prepare) -> None:
+        self._own.execute("PRAGMA temp_store = MEMORY")  # only the data directory may be writable
+        prepare(self)
+
+    # For the application.
 
     def cursor(self) -> Cursor:  # type: ignore[override]
-        """Return a cursor, which is closed at the end of the command."""
-        cursor = Cursor(self)
+        """Return a cursor, which is closed at the end of the call."""
+        cursor = self._cursor_class(self)
         cursor.row_factory = self.row_factory
-        self._cursors.add(cursor)
+        self._opened.add(cursor)
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
@@ -144,133 +118,153 @@ class Connection(sqlite3.Connection):
         """See `Cursor.executescript`."""
         return self.cursor().executescript(script)
 
-    def commit(self) -> NoReturn:
-        """Refuse to end the transaction, which is the state machine's."""
-        raise sqlite3.NotSupportedError(_ONE_TRANSACTION)
+    def _refuse_mode(self, _: object) -> None:
+        raise sqlite3.NotSupportedError("the mode cannot be set: each call is one transaction")
 
-    rollback = __enter__ = commit
+    isolation_level: Any = property(lambda _: None, _refuse_mode)
+    autocommit: Any = property(lambda _: False, _refuse_mode)
 
     # For the state machine.
 
     def run(self, sql: str, *parameters: Any) -> list[Any]:
         """Run a statement of our own, and return its rows."""
-        if self.fault is not None:
-            raise self.fault
-        self._is_trusted = True
+        was_trusted, self._is_trusted = self._is_trusted, True
         try:  # the comment keeps a command from finding this statement in the cache, authorized
             return self._own.execute(f"{sql} -- trusted", parameters).fetchall()
         finally:
-            self._is_trusted = False
+            self._is_trusted = was_trusted
 
-    def begin_command(self, seed: str) -> None:
-        """Begin a command or a migration, whose random numbers depend only on the seed."""
-        if not self.in_transaction:
-            self.run("BEGIN IMMEDIATE")
-        self.run("REPLACE INTO quorum_state (key) VALUES (0)")  # resets `last_insert_rowid()`
-        self.run("SAVEPOINT quorum_command")
-        self._seed, self._draws, self._in_command, self.problem = seed, 0, True, ""
-
-    def end_command(self, *, keep: bool) -> str:
-        """Keep or undo the changes of a command. Return a reason if they cannot be kept."""
-        self._in_command, self.row_factory, self.text_factory = False, None, str
-        for cursor in tuple(self._cursors) if self._cursors else ():
-            cursor.close()
-        if self.fault is not None:
-            raise self.fault
-        if not self.in_transaction:
-            return "a ROLLBACK conflict clause or trigger has undone the command"
-        problem = self.problem
-        if self._changes_tables:
-            self._changes_tables = False
-            tables = self.run("SELECT sql FROM sqlite_schema WHERE type = 'table'")
-            if any(_DEFERRED.search(sql) for (sql,) in tables):
-                problem = "foreign keys cannot be INITIALLY DEFERRED: commands share a transaction"
-        if problem or not keep:
-            self.run("ROLLBACK TO quorum_command")
-        self.run("RELEASE quorum_command")
-        return problem
-
-    def abort(self) -> None:
-        """End the statement under way, and refuse all others. Any thread may call this."""
-        self.fault = MachineFailed("the server has stopped")
-        with suppress(sqlite3.ProgrammingError):  # it is closed already
-            self.interrupt()
-
-    def close(self) -> None:
+    def dispose(self) -> None:
         """Close the connection, and roll back what is not committed."""
-        self._dates.close()
         super().close()
 
-    # For cursors.
+    def _begin_call(self) -> None:
+        self._in_call = True
+        self.row_factory, self.text_factory = self._factories
 
-    def check_usable(self) -> None:
-        """Raise if the command has caught an error after which it must not go on."""
-        if self.fault is not None:
-            raise self.fault
-        if self._in_command and not self.in_transaction:
-            raise sqlite3.OperationalError("this command was rolled back, and cannot go on")
+    def _end_call(self) -> None:
+        self._in_call, self.row_factory, self.text_factory = False, None, str
+        for opened in tuple(self._opened) if self._opened else ():
+            opened.close()
+            self._opened.discard(opened)
+
+    # For cursors, and callbacks of SQLite.
+
+    def before_step(self, _cursor: Cursor) -> None:
+        """Raise if a cursor must not run."""
+        if self.is_guarded and not (self._in_call or self._is_trusted):
+            raise sqlite3.ProgrammingError("the call that got this connection as `db` has ended")
         self._refusal = ""
 
     def judge(self, error: Exception) -> Exception:
-        """Return the exception for the command, and remember an error of this computer."""
-        if getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-            # We hold the write lock, so the command is in its own way, as on all other servers.
-            return sqlite3.OperationalError(
-                f"{error}: fetch all rows of its other statements first"
-            )
-        if is_local(error):
-            self.fault = error
-        elif self._refusal:
-            return sqlite3.NotSupportedError(self._refusal)
-        return error
-
-    # Callbacks of SQLite.
+        """Return the exception that the application gets for this error of SQLite."""
+        return sqlite3.NotSupportedError(self._refusal) if self._refusal else error
 
     def _authorize(
         self, action: int, first: str | None, second: str | None, schema: str | None, _: object
     ) -> int:
-        if self._is_trusted:
-            return sqlite3.SQLITE_OK
-        name = ((second if action in _TABLE_IS_SECOND else first) or "").lower()
+        if not self._is_trusted and (refusal := self._refusal_of(action, first, second, schema)):
+            self._refusal = refusal
+            return sqlite3.SQLITE_DENY
+        return sqlite3.SQLITE_OK
+
+    def _refusal_of(
+        self, action: int, first: str | None, second: str | None, schema: str | None
+    ) -> str:
+        """Return the reason why a statement must not do this, if there is one."""
+        raise NotImplementedError
+
+    def _must_stop(self) -> bool:
+        """Count `PROGRESS_STEPS` steps, and return whether the statement is to be interrupted."""
+        raise NotImplementedError
+
+
+def _only_when_prepared(name: str) -> Callable[..., Any]:
+    def call(connection: Connection, *args: Any, **kwargs: Any) -> Any:
+        if not connection._is_trusted:  # noqa: SLF001 - this becomes its method
+            raise sqlite3.NotSupportedError(f"the effect of {name}() {_OUTLIVES}")
+        return getattr(sqlite3.Connection, name)(connection, *args, **kwargs)
+
+    return call
+
+
+for _name in _SETTERS:
+    if hasattr(sqlite3.Connection, _name):  # that depends on the build of Python
+        setattr(Connection, _name, _only_when_prepared(_name))
+
+
+class Reader(Connection):
+    """A read-only connection. Each query sees one state, and has SQLite's own functions."""
+
+    def __init__(self, path: Path, prepare: Prepare, is_abandoned: Callable[[], bool]) -> None:
+        self._is_abandoned = is_abandoned
+        self._steps_left = 0.0
+        super().__init__(path, prepare, mode="ro")
+
+    def commit(self) -> None:
+        """Do nothing: the transaction ends with the query."""
+
+    rollback = commit
+
+    def __exit__(self, *_: object) -> Any:
+        """Do nothing, like `commit`."""
+
+    def blobopen(self, *args: Any, **kwargs: Any) -> sqlite3.Blob:
+        """Return a blob, which is closed at the end of the query."""
+        blob = super().blobopen(*args, **kwargs)
+        self._opened.add(blob)
+        return blob
+
+    def begin_query(self, steps_max: float) -> None:
+        """Fix the state that the next statements see."""
+        self._steps_left = steps_max
+        self.run("BEGIN")
+        self.run("SELECT 1 FROM sqlite_schema LIMIT 1")
+        self._begin_call()
+
+    def end_query(self) -> bool:
+        """Release that state. Return False if a statement still has it."""
+        self._end_call()
+        # An interrupt has no effect unless a statement is open, as that of `sqlite3.Cursor(db)` is.
+        sqlite3.Connection.interrupt(self)
+        try:
+            self.run("ROLLBACK")
+        except sqlite3.Error:
+            return False
+        return True
+
+    def _refusal_of(
+        self, action: int, first: str | None, second: str | None, _schema: str | None
+    ) -> str:
         if action == sqlite3.SQLITE_TRANSACTION:
-            self._refusal = _ONE_TRANSACTION
-        elif action == sqlite3.SQLITE_PRAGMA:
-            if name in _SCHEMA_PRAGMAS or (name in _EXTENSION_PRAGMAS and second is None):
-                return sqlite3.SQLITE_OK
-            self._refusal = f"PRAGMA {name} is not replicated"
-        elif action == sqlite3.SQLITE_ATTACH or (schema == "temp" and action not in _USES_ROWS):
-            self._refusal = "attached and temporary tables are not replicated: use ordinary ones"
-        elif name.startswith(_LOCAL_TABLES) and action != sqlite3.SQLITE_ANALYZE:
-            self._refusal = f"the name {name} is reserved"
-        else:
-            if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
-                self._changes_tables = True
-            return sqlite3.SQLITE_OK
-        return sqlite3.SQLITE_DENY
+            return "a query is one transaction, which ends when it returns"
+        if action == sqlite3.SQLITE_ATTACH:
+            return f"ATTACH {_OUTLIVES}"
+        is_setting = action == sqlite3.SQLITE_PRAGMA and second is not None
+        if is_setting and (first or "").lower() not in DESCRIBING_PRAGMAS:
+            return f"PRAGMA {first} {_OUTLIVES}"
+        return ""
 
-    def _refuse(self, reason: str, *_: object) -> NoReturn:
-        self._refusal = reason
-        raise ValueError(reason)
+    def _must_stop(self) -> bool:
+        if not self._in_call:
+            return False
+        self._steps_left -= PROGRESS_STEPS
+        if self._steps_left < 0:
+            self._refusal = too_many_steps(QUERY_STEPS_MAX)
+        return self._steps_left < 0 or self._is_abandoned()
 
-    def _date(self, name: str, *arguments: Any) -> Any:
-        """Call SQLite's own date function, unless it would read the clock or the time zone."""
-        texts = (x.decode("latin-1") if isinstance(x, bytes) else str(x) for x in arguments)
-        words = [text.partition("\0")[0].lower() for text in texts]
-        times = words[_DATE_FUNCTIONS[name] - 1 :]
-        if not times or times[0].startswith("subsec") or not _LOCAL_TIMES.isdisjoint(words):
-            self._refuse(f"this call of {name}() {_NO_CLOCK}")
-        places = ", ".join("?" * len(arguments))
-        return self._dates.execute(f"SELECT {name}({places})", arguments).fetchone()[0]
 
-    def _random(self) -> int:
-        return int.from_bytes(self._random_bytes(8), signed=True)
+def too_many_steps(limit: int) -> str:
+    """Return the reason for stopping a statement."""
+    return (
+        f"a statement was stopped after {limit:,} steps: look for a recursion that meets a cycle, "
+        f"add an index, or split the work"
+    )
 
-    def _random_bytes(self, size: Any) -> bytes:
-        size = max(1, int(size or 0))
-        if size > self.getlimit(sqlite3.SQLITE_LIMIT_LENGTH):
-            raise OverflowError
-        self._draws += 1
-        return shake_128(f"{self._seed} {self._draws}".encode()).digest(size)
+
+def quoted(name: str) -> str:
+    """Return the name of a table as it is written in SQL."""
+    return '"' + name.replace('"', '""') + '"'
 
 
 def _statements(script: str) -> Iterator[str]:

@@ -5,6 +5,9 @@
 
 Readers of the old file are not disturbed by a snapshot, because it has another name. The file is in
 WAL mode, and a commit does not sync it: after a power cut the Raft log supplies what is missing.
+
+SQLite can begin its write-ahead log anew only while nothing reads it. So once that log is too long,
+and the reads of that moment have ended, new reads wait for those that have begun since.
 """
 
 from __future__ import annotations
@@ -13,15 +16,17 @@ import shutil
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from math import inf
 from pathlib import Path
 from tempfile import mkdtemp
-from threading import RLock
+from threading import Condition
 from typing import Final
 
 import trio
 
 from quorum.errors import Stopped
-from quorum.sqlite.connection import Connection
+from quorum.sqlite.connection import QUERY_STEPS_MAX, Prepare, Reader, quoted
+from quorum.sqlite.writer import Writer
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import SNAPSHOT_SYNC_BYTES
 from quorumkit.system import remove_unless_open
@@ -32,22 +37,37 @@ WAL_PAGES: Final = 4000
 WAL_BYTES_KEPT: Final = 16 << 20
 """SQLite cuts its write-ahead log to this size after it has grown behind a long read."""
 
-WAIT_MS: Final = 100
-"""How long a sync waits for readers, so that the write-ahead log can begin anew."""
+WAL_BYTES_MAX: Final = 32 << 20
+"""The write-ahead log exceeds this size at most by what is written during two reads."""
 
-CANCEL_STEPS: Final = 1_000_000
-"""Steps of a query, some milliseconds, after which it looks whether its caller still waits."""
+WAIT_MS: Final = 100
+"""How long a checkpoint waits for readers, so that the write-ahead log can begin anew."""
+
+POLL_SECONDS: Final = 0.02
+"""How often a read that is held back looks whether its caller still waits."""
+
+TABLES: Final = (
+    "SELECT name, type FROM pragma_table_list WHERE schema = 'main' AND type != 'view' "
+    "ORDER BY name"
+)
+"""Selects each table and its kind: `table`, `virtual`, or the `shadow` of a virtual one."""
 
 
 class Files:
     """An open database. Only the methods for reading may be called from several threads."""
 
-    def __init__(self, directory: Path | None) -> None:
+    def __init__(self, directory: Path | None, prepare: Prepare) -> None:
         """Open the database in this directory, or a temporary one that is never synced."""
         self.is_durable = directory is not None
         self.directory = directory or Path(mkdtemp(prefix="quorum-"))
-        self._lock = RLock()  # the garbage collector may end a `reading` at any time
-        self._idle: list[sqlite3.Connection] = []
+        self._prepare = prepare
+        self._lock = Condition()  # reentrant: the garbage collector may end a `reading` at any time
+        self._idle: list[Reader] = []
+        self._active: set[Reader] = set()
+        self._awaited: set[Reader] | None = None
+        """While the write-ahead log is too long: the reads before whose end none is held back."""
+        self._wal_bytes_max = WAL_BYTES_MAX
+        self._checks_foreign_keys = True
         self._is_closed = False
         found = self.directory.glob("database-*.sqlite")
         self._number = max((int(path.stem.partition("-")[2]) for path in found), default=1)
@@ -57,10 +77,10 @@ class Files:
     def _path(self, number: int) -> Path:
         return self.directory / f"database-{number}.sqlite"
 
-    def _connect(self) -> Connection:
-        writer = Connection(self._path(self._number))
+    def _connect(self) -> Writer:
+        writer = Writer(self._path(self._number), self._prepare)
         with ExitStack() as on_error:
-            on_error.callback(writer.close)
+            on_error.callback(writer.dispose)
             writer.run(f"PRAGMA synchronous = {'NORMAL' if self.is_durable else 'OFF'}")
             writer.run("PRAGMA fullfsync = ON")  # only macOS has it; see `system.sync_file`
             writer.run("PRAGMA journal_mode = WAL")
@@ -68,6 +88,7 @@ class Files:
             writer.run(f"PRAGMA journal_size_limit = {WAL_BYTES_KEPT}")
             writer.run("PRAGMA foreign_keys = ON")
             on_error.pop_all()
+        writer.is_guarded = self.is_durable
         return writer
 
     def _delete_others(self) -> None:
@@ -82,56 +103,108 @@ class Files:
         with self._lock:
             self._is_closed = True
             self._close_idle()
-        self.writer.close()
+        self.writer.dispose()
         if not self.is_durable:
             shutil.rmtree(self.directory, ignore_errors=True)
 
     def _close_idle(self) -> None:
         while self._idle:
-            self._idle.pop().close()
+            self._idle.pop().dispose()
+
+    # Writing.
+
+    def begin(self, *, foreign_keys: bool = True) -> None:
+        """Begin a transaction, unless one is open. Only now can foreign keys be switched."""
+        if self.writer.in_transaction:
+            return
+        if foreign_keys != self._checks_foreign_keys:
+            self.writer.run(f"PRAGMA foreign_keys = {foreign_keys:d}")
+            self._checks_foreign_keys = foreign_keys
+        with self._lock:
+            self._limit_wal()
+            self.writer.run("BEGIN IMMEDIATE")
 
     @contextmanager
     def syncing(self) -> Iterator[None]:
         """Make all earlier commits durable, by the commit of a change in this block."""
         self.writer.run("PRAGMA synchronous = FULL")
+        self.begin()
         yield
+        self.writer.run("COMMIT")
         self.writer.run("PRAGMA synchronous = NORMAL")
+        with self._lock:
+            if not self._active:
+                self._checkpoint("RESTART")
+
+    def _limit_wal(self) -> None:
+        """Empty the write-ahead log if it is too long, and nothing uses it. Hold the lock."""
+        if self._awaited is None and self._wal_bytes() > self._wal_bytes_max:
+            self._awaited = set(self._active)
+        if self._awaited is not None and not self._active and not self.writer.in_transaction:
+            self._checkpoint("TRUNCATE")
+            self._awaited = None
+            self._wal_bytes_max = self._wal_bytes() + WAL_BYTES_MAX  # another program may read
+            self._lock.notify_all()
+
+    def _wal_bytes(self) -> int:
+        try:
+            return Path(f"{self._path(self._number)}-wal").stat().st_size
+        except FileNotFoundError:
+            return 0
+
+    def _checkpoint(self, mode: str) -> None:
+        """Move the write-ahead log into the database. After an error it stays as it is."""
         if shutil.disk_usage(self.directory).free < 2 * WAL_BYTES_KEPT:
-            return  # moving pages into the database could take the space that compaction needs
-        ((patience,),) = self.writer.run("PRAGMA busy_timeout")
-        self.writer.run(f"PRAGMA busy_timeout = {WAIT_MS}")
-        self.writer.run("PRAGMA wal_checkpoint(RESTART)")  # overlapping reads prevent SQLite's own
-        self.writer.run(f"PRAGMA busy_timeout = {patience}")
+            return  # that could take the space that the compaction of the Raft log needs
+        path = self._path(self._number)
+        with suppress(sqlite3.Error), closing(sqlite3.Connection(path, WAIT_MS / 1000)) as other:
+            other.executescript(
+                f"PRAGMA synchronous = {'NORMAL' if self.is_durable else 'OFF'};"
+                f"PRAGMA fullfsync = ON; PRAGMA wal_checkpoint({mode})"
+            )
 
     # Reading.
 
     @contextmanager
-    def reading(self) -> Iterator[sqlite3.Connection]:
-        """Yield a read-only connection that sees the state at this moment, whatever follows."""
+    def reading(self, *, is_query: bool = True) -> Iterator[Reader]:
+        """Yield a read-only connection that sees the state at this moment, whatever follows.
+
+        A copy or a digest is no query: it has no limit of steps, and is never held back.
+        """
         with self._lock:
-            if self._is_closed:
-                raise Stopped("this server has stopped, and its database is closed: ask another")
+            self._wait_for_turn(may_wait=is_query and not trio.lowlevel.in_trio_run())
             number = self._number
-            reader = self._idle.pop() if self._idle else self._connect_reader()
-            reader.execute("BEGIN")
-            reader.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
-        is_reusable = False
+            reader = self._idle.pop() if self._idle else self._connect_reader(self._path(number))
+            reader.begin_query(QUERY_STEPS_MAX if is_query else inf)
+            self._active.add(reader)
+            if not is_query and self._awaited is not None:
+                self._awaited.add(reader)
         try:
             yield reader
-            reader.rollback()
-            reader.row_factory, reader.text_factory, is_reusable = None, str, True
         finally:
+            is_reusable = reader.end_query()
             with self._lock:
+                self._active.discard(reader)
+                if self._awaited is not None:
+                    self._awaited.discard(reader)
                 if is_reusable and number == self._number and not self._is_closed:
                     self._idle.append(reader)
-                else:  # a traceback may keep a cursor, and with it an old state
-                    reader.close()
+                else:
+                    reader.dispose()
+                self._lock.notify_all()
 
-    def _connect_reader(self) -> sqlite3.Connection:
-        uri = f"{self._path(self._number).absolute().as_uri()}?mode=ro"
-        reader = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
-        reader.set_progress_handler(self._is_abandoned, CANCEL_STEPS)
-        return reader
+    def _wait_for_turn(self, *, may_wait: bool) -> None:
+        while not self._is_closed:
+            if may_wait:
+                self._limit_wal()
+            if not may_wait or self._awaited != set():
+                return
+            _check_cancelled()
+            self._lock.wait(POLL_SECONDS)
+        raise Stopped("this server has stopped, and its database is closed: ask another")
+
+    def _connect_reader(self, path: Path) -> Reader:
+        return Reader(path, self._prepare, self._is_abandoned)
 
     def _is_abandoned(self) -> bool:
         try:
@@ -142,9 +215,9 @@ class Files:
 
     # Snapshots.
 
-    def copy(self, reader: sqlite3.Connection, path: Path) -> None:
+    def copy(self, reader: Reader, path: Path) -> None:
         """Write the state that a reader sees to a new file, and check the pages of its tables."""
-        with closing(RealDisk().create(path)) as file, closing(sqlite3.connect(path)) as copy:
+        with closing(RealDisk().create(path)) as file, closing(sqlite3.Connection(path)) as copy:
 
             def after_step(*_: int) -> None:
                 _check_cancelled()
@@ -152,13 +225,16 @@ class Files:
                     file.sync()
 
             copy.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
-            ((page_bytes,),) = reader.execute("PRAGMA page_size")
+            ((page_bytes,),) = reader.run("PRAGMA page_size")
             reader.backup(copy, pages=SNAPSHOT_SYNC_BYTES // page_bytes, progress=after_step)
             # `PRAGMA quick_check` would read backwards, which takes minutes without a warm cache.
+            self._prepare(copy)
+            copy.row_factory, copy.text_factory = None, str
             copy.execute("PRAGMA cell_size_check = ON")
-            for table in tables(copy, "table", "shadow"):
+            for table, kind in copy.execute(TABLES).fetchall():
                 _check_cancelled()
-                copy.execute(f"SELECT count(*) FROM {table} NOT INDEXED").fetchall()  # noqa: S608
+                if kind != "virtual":
+                    copy.execute(f"SELECT count(*) FROM {quoted(table)} NOT INDEXED")  # noqa: S608
 
     def receive(self, chunks: Iterable[bytes]) -> None:
         """Write a snapshot beside the database."""
@@ -180,14 +256,9 @@ class Files:
             self._number += 1
             self._close_idle()
             old, self.writer = self.writer, self._connect()
-        old.close()
+            self._checks_foreign_keys = True
+        old.dispose()
         self._delete_others()
-
-
-def tables(connection: sqlite3.Connection, *kinds: str) -> list[str]:
-    """Return the quoted names of the tables of these kinds (see `PRAGMA table_list`), sorted."""
-    rows = connection.execute("SELECT name, type FROM pragma_table_list WHERE schema = 'main'")
-    return sorted('"' + name.replace('"', '""') + '"' for name, kind in rows if kind in kinds)
 
 
 def _check_cancelled() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from quorum.core.messages import Entries
@@ -21,6 +22,8 @@ from quorum.objects.translation import Translator
 from quorum.objects.unions import TAG_PREFIX
 from quorum.testing.determinism import opened, state_bytes
 from quorum.testing.reference import without_sessions
+from quorum.trio.backup_file import open_backup
+from quorum.trio.replica import RESULT_BYTES_MAX, WINDOW_MAX
 
 _LOST: Final = {
     "field": "was removed or renamed: keep it",
@@ -38,7 +41,11 @@ _GAINED: Final = {
 
 
 def check_upgrade(
-    old: Callable[[], Any], new: Callable[[], Any], commands: Sequence[bytes] = ()
+    old: Callable[[], Any],
+    new: Callable[[], Any],
+    commands: Sequence[bytes] = (),
+    *,
+    backup: str | Path | None = None,
 ) -> None:
     """Raise `MachineFailed` unless a rolling upgrade from `old` to `new` and its rollback are safe.
 
@@ -56,6 +63,8 @@ def check_upgrade(
             a `StateMachine` of your own only the commands can be checked.
         new: the same for the release that is to be deployed.
         commands: commands of the old release (see `quorum.encode`), applied in this order.
+        backup: a backup of the running cluster of a replicated object. The migrations are then
+            rehearsed on a copy of that state, too.
 
     """
     before, after = _machine(old), _machine(new)
@@ -67,6 +76,8 @@ def check_upgrade(
     if not problems:
         try:
             problems += _rehearse(old, new, commands)
+            if backup is not None:
+                _rehearse_on_backup(new, Path(backup))
         except Exception as error:
             raise MachineFailed(f"this upgrade is not safe: it fails with {error!r}") from error
     if problems:
@@ -173,6 +184,16 @@ def _rehearse(
             return
     switch_version(after, version, after.version, len(commands) + 1)
     _restored(new, after.version, snapshot_bytes(after))
+
+
+def _rehearse_on_backup(new: Callable[[], Any], backup: Path) -> None:
+    limits = {"window_max": WINDOW_MAX, "result_bytes_max": RESULT_BYTES_MAX}
+    machine = opened(with_sessions(new(), **limits))
+    with open_backup(backup) as (mark, chunks):
+        resume_version(machine, mark.version, mark.index)
+        machine.restore_chunks(chunks)()
+    if rehearsal := machine.rehearsal(machine.version):
+        rehearsal()
 
 
 def _are_alike(

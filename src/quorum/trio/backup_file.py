@@ -1,8 +1,9 @@
-"""Writes a backup: a snapshot's file (`quorum.storage.snapshot_file`) under a name of your own."""
+"""Backups: files of snapshots (`quorum.storage.snapshot_file`) under names of your own."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -10,9 +11,10 @@ from typing import TypeVar
 import trio
 
 from quorum.core.messages import SnapshotMark
+from quorum.errors import StorageError
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.storage.disk import Disk, RealDisk
-from quorum.storage.snapshot_file import Draft
+from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
 
 T = TypeVar("T")
 
@@ -36,3 +38,18 @@ async def write_backup(
         await run(partial(draft.save, path.name))
     finally:
         draft.discard()
+
+
+@contextmanager
+def open_backup(
+    path: Path, disk: Disk | None = None
+) -> Iterator[tuple[SnapshotMark, Iterator[bytes]]]:
+    """Check a backup, and yield its mark and the chunks of its state. This blocks."""
+    with closing((disk or RealDisk()).open(path)) as source:
+        check_snapshot_format(str(path), source)
+        try:
+            backup = check_snapshot(source)
+        except ValueError as error:
+            raise StorageError(f"{path} is not an intact backup: {error}") from None
+        data = SnapshotFile(source, backup.start, backup.size)
+        yield backup.mark, (data.read(at, CHUNK_BYTES) for at in range(0, data.size, CHUNK_BYTES))

@@ -348,6 +348,7 @@ async def open_replica(
     ):
         session = LocalClient(server, machine, random or Random(), claims)
         nursery.start_soon(record_schema, server, machine)
+        machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
         if isinstance(links, TcpLinks):

@@ -64,6 +64,8 @@ class Server:
         self._pending = loop.pending
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
         """Lets a layer that manages the members add what only it knows to `statistics`."""
+        self.before_proposal: Callable[[bytes], None] | None = None
+        """Lets a layer above the state machine refuse the command of `propose`."""
         self.before_upgrade: Callable[[], Awaitable[object]] | None = None
         """Lets a layer above the state machine prepare for `upgrade`, or refuse it."""
 
@@ -76,6 +78,8 @@ class Server:
         `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
         `Config.command_bytes_max`.
         """
+        if self.before_proposal is not None:
+            self.before_proposal(command)
         return succeeded(await self._pending.propose(command).wait())
 
     def submit(self, command: bytes) -> Waiter:
@@ -236,11 +240,12 @@ class Server:
         waiter = self._pending.transfer(to or self._best_successor())
         await waiter.wait()
 
-    async def take_snapshot(self) -> Index:
+    async def take_snapshot(self, *, keep_tail: bool = True) -> Index:
         """Save the state now, as of the last entry applied here; return the index of that entry.
 
         The log before it is deleted, up to `Config.tail_entries`, so this server restarts quickly
-        afterwards. Raise `SnapshotFailed` if the state cannot be saved, and `Stopped`.
+        afterwards. Without `keep_tail` all of it is. Raise `SnapshotFailed` if the state cannot be
+        saved, and `Stopped`.
 
         A large state needs its time, so the timeout of `open_server` does not apply. But this
         raises `DiskStalled` if a write of the log stalls, or if the disk keeps the snapshot for
@@ -254,6 +259,8 @@ class Server:
             return 0
         async with background_tasks() as nursery:
             nursery.start_soon(self._raise_when_stalled)
+            if not keep_tail:
+                self._loop.snapshots.drop_through = self.applied_index
             index: Index = await self._loop.snapshots.request().wait()
         while self.statistics().snapshot_index < index:  # until the next turn of the loop
             self._pending.raise_if_closed()

@@ -19,7 +19,7 @@ import trio
 from attrs import frozen
 
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
-from quorum.core.messages import SnapshotMark
+from quorum.core.messages import Index, SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
@@ -84,6 +84,8 @@ class SnapshotTaker:
         self._waiters: list[Waiter] = []
         """Callers of `request` for whom no snapshot has begun."""
         self._requested = trio.Event()
+        self.drop_through: Index | None = None
+        """If set, no tail is kept until a snapshot has replaced the log up to this entry."""
         self.disk_work: DiskWork | None = None
         """The present step of the snapshot under way, if it is the disk's. Threads set this too."""
 
@@ -186,7 +188,10 @@ class SnapshotTaker:
             return
         self._pause = RETRY_SECONDS_MIN
         self._counters.snapshots_taken += 1
-        self._inbox.put(Compacted(mark, keep_tail=not getattr(self._storage, "is_full", False)))
+        is_full = getattr(self._storage, "is_full", False)
+        self._inbox.put(Compacted(mark, keep_tail=self.drop_through is None and not is_full))
+        if mark.index >= (self.drop_through or 0):
+            self.drop_through = None
         while self._served:
             self._served.pop().settle(mark.index)
 

@@ -12,11 +12,23 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from quorum import Config, JournalStorage, Members, command, migration, open_replica
+from quorum import (
+    Config,
+    Entries,
+    JournalStorage,
+    Members,
+    command,
+    encode,
+    migration,
+    open_replica,
+)
+from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite import Database
 from quorum.testing.cluster import Cluster
 
 NAMES = ("ann", "bob", "cem")
+
+ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
 
 SMALL_LOG = Config(snapshot_entries=10, tail_entries=2, campaign_at_start=True)
 
@@ -128,3 +140,42 @@ def change_file(directory: Path, sql: str) -> None:
     (path,) = directory.glob("state/database-*.sqlite")
     with closing(sqlite3.connect(path)) as connection:
         connection.executescript(sql)
+
+
+# One machine, without a server.
+
+ADD = "INSERT INTO items (name) VALUES ('{}')".format
+
+
+def closed(kind, **limits) -> Any:
+    """Return a machine that has not opened its database."""
+    return with_sessions(kind(), **limits)
+
+
+def start(directory=None, kind=Shop, **limits):
+    """Return an open machine."""
+    machine = closed(kind, **limits)
+    machine.open(directory)
+    return machine
+
+
+def apply(machine, first, *payloads):
+    """Apply one run, with one second between its entries."""
+    count = len(payloads)
+    stamps = tuple(range(1000 * first, 1000 * (first + count), 1000))
+    return machine.apply(Entries(first, (1,) * count, stamps, bytes(count), payloads))
+
+
+def run(*statements, catch=False):
+    """Return a command that runs these statements."""
+    return encode(Shop.run, list(statements), catch=catch)
+
+
+def names(machine):
+    """Return the committed names."""
+    return machine.machine.look(Shop.names)
+
+
+def select(machine, sql):
+    """Return the rows of a query."""
+    return machine.machine.look(lambda shop: shop.select(sql))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import sqlite3
-from typing import Any
 
 import cbor2
 import pytest
@@ -12,7 +11,7 @@ from attrs import define
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorum import ConfigError, Entries, Failed, MachineFailed, MachineTooOld, command, encode
+from quorum import ConfigError, Failed, MachineFailed, MachineTooOld, command, encode
 from quorum.machine import session_requests as requests
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import resume_version, switch_version
@@ -20,38 +19,7 @@ from quorum.objects.commands import command_of
 from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite import Database
 from quorum.testing import SimulationFailed, check_upgrade, open_cluster, simulate
-from tests.quorum.sqlite.shop import Shop, ShopWithPrices
-
-ADD = "INSERT INTO items (name) VALUES ('{}')".format
-
-
-def closed(kind, **limits) -> Any:
-    """Return a machine that has not opened its database."""
-    return with_sessions(kind(), **limits)
-
-
-def start(directory=None, kind=Shop, **limits):
-    """Return an open machine."""
-    machine = closed(kind, **limits)
-    machine.open(directory)
-    return machine
-
-
-def apply(machine, first, *payloads):
-    """Apply one run, with one second between its entries."""
-    count = len(payloads)
-    stamps = tuple(range(1000 * first, 1000 * (first + count), 1000))
-    return machine.apply(Entries(first, (1,) * count, stamps, bytes(count), payloads))
-
-
-def run(*statements, catch=False):
-    """Return a command that runs these statements."""
-    return encode(Shop.run, list(statements), catch=catch)
-
-
-def names(machine):
-    """Return the committed names."""
-    return machine.machine.look(Shop.names)
+from tests.quorum.sqlite.shop import ADD, Shop, ShopWithPrices, apply, closed, names, run, start
 
 
 @pytest.mark.parametrize(
@@ -77,13 +45,11 @@ def test_a_failed_command_is_undone_and_the_others_of_its_run_are_kept(statement
 @pytest.mark.parametrize(
     "statement",
     [
-        "SELECT CURRENT_TIMESTAMP",
-        "SELECT datetime('NOW')",
-        "SELECT date()",
-        "SELECT strftime('%s')",
-        "SELECT julianday(CAST('now' AS BLOB))",
         "SELECT datetime(0, 'unixepoch', 'local' || 'time')",
-        "CREATE TABLE t (a DEFAULT CURRENT_TIME); INSERT INTO t DEFAULT VALUES",
+        "CREATE INDEX i ON items (date(name)); INSERT INTO items (name) VALUES ('now')",
+        "CREATE TABLE t (a, b AS (julianday('now'))); INSERT INTO t VALUES (1)",
+        "CREATE TABLE t (a REFERENCES items ON DELETE CASCADE); DROP TABLE items",
+        "PRAGMA foreign_keys = OFF",
         "SELECT total_changes()",
         "SELECT sqlite_version()",
         "SELECT fts3_tokenizer('simple')",
@@ -127,7 +93,9 @@ def test_the_rest_of_sql_works():
     expected = [[["1970-01-03", "2001"]], [["a"]], [], [["a"]], [], [["b c"]]]
     assert expected == [cbor2.loads(each) for each in results[:-1]]
     assert "FOREIGN KEY" in results[-1].reason
-    assert b"b c" in machine.state_digest()
+    digest = machine.state_digest()
+    apply(machine, 8, run("UPDATE f SET a = 'b d'"))
+    assert digest != machine.state_digest()
 
 
 STATEMENTS = (

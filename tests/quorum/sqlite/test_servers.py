@@ -28,9 +28,15 @@ from quorum.backup import restore
 from quorum.cli.recover import copy_files
 from quorum.recover import recover
 from quorum.trio.machine_host import READERS_MAX
-from tests.quorum.sqlite.shop import NAMES, Shop, ShopWithPrices, change_file, start_cluster, until
-
-ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+from tests.quorum.sqlite.shop import (
+    ENDLESS,
+    NAMES,
+    Shop,
+    ShopWithPrices,
+    change_file,
+    start_cluster,
+    until,
+)
 
 ITEMS = [f"item {number}" for number in range(35)]
 

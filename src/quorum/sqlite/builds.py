@@ -1,0 +1,92 @@
+"""Makes all servers run each command with the same build of SQLite.
+
+Builds differ in functions, rounding and options. So the build is a part of the replicated state:
+
+1. A server announces its build in the log when it starts, unless that one is in force. A build is
+   in force once a majority of the voters has announced it.
+2. A server with another build proposes no command, and stops before it would apply one.
+3. `Database.pause_writes` keeps all servers from proposing, until the next majority. So a server
+   that is restarted with a new build meanwhile has missed no command.
+4. After a change of the build each server drops its log, so that others get a snapshot instead.
+"""
+
+from __future__ import annotations
+
+import platform
+import sqlite3
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from functools import cache
+from hashlib import blake2b
+from typing import Final, Self
+
+import cbor2
+from attrs import astuple, evolve, field, frozen
+
+from quorum.core.messages import Index, NodeId
+
+GUIDE: Final = 'see "A new build of SQLite" in the guide to quorum.sqlite'
+
+
+@cache
+def own_build() -> str:
+    """Name this process's SQLite by its version, and a hash of source, options and processor."""
+    with closing(sqlite3.Connection(":memory:")) as db:
+        facts = db.execute("SELECT sqlite_source_id()").fetchall()
+        facts += db.execute("PRAGMA compile_options").fetchall()
+    hashed = blake2b(repr((facts, platform.machine())).encode(), digest_size=4)
+    return f"{sqlite3.sqlite_version} ({hashed.hexdigest()})"
+
+
+@frozen
+class Builds:
+    """The build that a cluster uses, and the announcements that could change it."""
+
+    in_force: str = ""
+    """The build that applies commands; empty in a new cluster."""
+    is_paused: bool = True
+    since: Index = 0
+    """The entry at which `in_force` has replaced another build."""
+    announcements: Mapping[NodeId, str] = field(factory=dict)
+
+    def to_bytes(self) -> bytes:
+        """Encode this for the database."""
+        return cbor2.dumps(astuple(self))
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Self:
+        """Decode the result of `to_bytes`."""
+        return cls(*cbor2.loads(data))
+
+    def announced(self, server: NodeId, build: str, voters: Sequence[NodeId], at: Index) -> Builds:
+        """Return the state after a server's announcement."""
+        known = {**self.announcements, server: build}
+        known = {name: known[name] for name in voters if name in known}
+        if 2 * list(known.values()).count(build) <= len(voters):
+            return evolve(self, announcements=known)
+        return Builds(
+            build, is_paused=False, since=self.since if self.in_force in ("", build) else at
+        )
+
+    def paused(self, *, is_paused: bool) -> Builds:
+        """Return the state after `Database.pause_writes`. A new cluster is paused anyway."""
+        return Builds(self.in_force, is_paused, self.since) if self.in_force else self
+
+    def used(self) -> Builds:
+        """Return the state after a command, which has stopped each server with another build."""
+        if not self.announcements or not self.in_force:
+            return self
+        running = {name: it for name, it in self.announcements.items() if it == self.in_force}
+        return self if running == self.announcements else evolve(self, announcements=running)
+
+    def obstacle(self) -> str:
+        """Return the reason why this server must not propose commands, if there is one."""
+        if self.is_paused:
+            known = ", ".join(f"{name} has {it}" for name, it in self.announcements.items())
+            return (
+                f"writes are paused until a majority of the servers has started with the same "
+                f"build of SQLite ({known or 'none has so far'})"
+            )
+        if self.in_force != own_build():
+            return f"this server has SQLite {own_build()}, but the cluster uses {self.in_force}"
+        return ""

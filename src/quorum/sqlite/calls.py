@@ -1,0 +1,240 @@
+"""Calls the methods of a `Database`: commands in savepoints, migrations, and queries on readers.
+
+Cluster time is no date. So the server that proposes a call puts its clock in front of it, and that
+is the command's `CURRENT_TIMESTAMP` on all servers.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from logging import WARNING
+from math import inf
+from time import time_ns
+from typing import Any, Final, TypeVar
+
+import trio
+from attrs import frozen
+
+from quorum.core.messages import Index
+from quorum.errors import ConfigError, MachineFailed, MachineTooOld, QuorumError, Unavailable
+from quorum.log import log_event
+from quorum.machine.session_requests import HEADER_BYTES, MAGIC, Request, parse
+from quorum.machine.state_machine import Failed, WithoutResult
+from quorum.objects.commands import Command, Path
+from quorum.objects.object_graph import field_names
+from quorum.objects.replicated_object import Replicated
+from quorum.sqlite.builds import GUIDE, Builds, own_build
+from quorum.sqlite.connection import STEPS_MAX
+from quorum.sqlite.files import Files
+from quorum.trio.replica import Replica
+
+S = TypeVar("S")
+R = TypeVar("R")
+
+CLOCK_SKEW_MS: Final = 60_000
+"""The time of commands never goes back, unless by more than this: then a clock was wrong."""
+
+MIGRATION_STEPS_PER_BYTE: Final = 20
+"""The steps that a migration's statement may take beyond `STEPS_MAX`, for each byte of the file."""
+
+ANNOUNCE_SECONDS: Final = 0.5
+"""How often a server looks whether it must announce its build, or drop its log."""
+
+_DATED: Final = struct.Struct(">cQ")
+_DATED_MARK: Final = b"\x1b"
+"""The first byte of a call that begins with a Unix time in milliseconds."""
+
+_OWN_COMMANDS: Final = ("_quorum_pause", "_quorum_announce", "_quorum_tick", "")
+_OWN_NAMES: Final = tuple(bytes([0x60 + len(name)]) + name.encode() for name in _OWN_COMMANDS)
+"""The names, in CBOR, of the commands that run no SQL. The empty one records the schema."""
+
+
+def bound(state: S, **attributes: object) -> S:
+    """Return a new object of this one's class, with these attributes."""
+    other = object.__new__(type(state))
+    vars(other).update(attributes)
+    return other
+
+
+@frozen
+class _NoFields:
+    """The state that a `Database` has in memory."""
+
+
+class Calls(Replicated[Any]):
+    """The part of a `DatabaseMachine` that runs the application's code."""
+
+    files: Files
+    reads_concurrently = True
+
+    def __init__(self, state: object, call_bytes_max: float) -> None:
+        super().__init__(state, call_bytes_max=call_bytes_max - _DATED.size)
+        self.builds = Builds()
+        self.index: Index = 0
+        self.time = 0
+        """The index of the last call, and its Unix time in milliseconds."""
+        self.uncommitted: list[tuple[bytes, Index, int, int]] = []
+        """The successful commands of the open transaction."""
+
+    def _fields_of(self, state: object) -> object:
+        kind: Any = type(state)
+        if field_names(kind):
+            raise ConfigError(f"{kind.__name__} has fields, which would not be saved: use tables")
+        return _NoFields()
+
+    def look(self, question: Callable[[Any], R]) -> R:
+        """Call a query with a connection of its own."""
+        with self.files.reading() as reader:
+            return question(bound(self.state, db=reader))
+
+    # Commands.
+
+    def encode_call(
+        self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> bytes:
+        """Encode a call with the present time."""
+        call = super().encode_call(path, command, args, kwargs)
+        return _DATED.pack(_DATED_MARK, time_ns() // 1_000_000) + call
+
+    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
+        time, call = _split(payload)
+        if time is not None and not 0 < self.time - time <= CLOCK_SKEW_MS:
+            self.time = time
+        self.index = index
+        if _is_own(call):
+            return super()._apply(call, index, stamp)
+        self._check_build(f"entry {index}")
+        self.builds = self.builds.used()
+        return self._transact(call, index, stamp, self.time)
+
+    def _transact(
+        self, call: bytes, index: Index, stamp: int, time: int, *, exactly: bool = False
+    ) -> bytes | Failed | WithoutResult:
+        writer = self.files.writer
+        self.files.begin()
+        writer.begin_command(f"entry {index} {stamp}", time, exactly=exactly)
+        result = super()._apply(call, index, stamp)
+        problem = writer.end_command(keep=not isinstance(result, Failed))
+        must_repeat = writer.is_over_limit and not exactly
+        if not writer.in_transaction:  # SQLite has undone the earlier commands, too
+            earlier, self.uncommitted = self.uncommitted, []
+            for each in earlier:
+                self._transact(*each)
+        if must_repeat:
+            return self._transact(call, index, stamp, time, exactly=True)
+        if isinstance(result, Failed):
+            return result
+        if problem:
+            return Failed(f"NotSupportedError: {problem}")
+        self.uncommitted.append((call, index, stamp, time))
+        return result
+
+    # Migrations.
+
+    def upgrade(self, version: int) -> None:
+        """See `StateMachine.upgrade`. A restart passes through the versions that the file had."""
+        if version > self.in_force:
+            super().upgrade(version)
+
+    def migrate(self, version: int) -> None:
+        """Follow SQLite's procedure for changing tables; foreign keys must be switched off."""
+        self._check_build(f"the switch to version {version}")
+        self._migrate_within(version, inf)  # its rehearsal has ended, so it ends too
+
+    def _rehearse(self, version: int) -> None:
+        writer = self.files.writer
+        self.files.begin(foreign_keys=False)
+        try:
+            ((size,),) = writer.run(
+                "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+            )
+            for each in range(self.in_force + 1, version + 1):
+                self._migrate_within(each, STEPS_MAX + MIGRATION_STEPS_PER_BYTE * size)
+        finally:
+            if not isinstance(writer.fault, MachineFailed):
+                writer.fault = None  # nothing depends on a rehearsal, so a full disk stops nothing
+            writer.run("PRAGMA legacy_alter_table = OFF")
+            if writer.in_transaction:
+                writer.run("ROLLBACK")
+
+    def _migrate_within(self, version: int, steps_max: float) -> None:
+        if any(due == version for due, _, _ in self.migrations):
+            with self.files.writer.migrating(f"version {version}", self.time, steps_max):
+                self._migrate(self.state, version)
+
+    # The build of SQLite (see `quorum.sqlite.builds`).
+
+    def _check_build(self, what: str) -> None:
+        if self.builds.in_force not in ("", own_build()):
+            raise MachineTooOld(
+                f"{what} needs SQLite {self.builds.in_force}, and this server has {own_build()}, "
+                f"which could give other results. It stops, and its data is intact: start it with "
+                f"the cluster's build. To change that, {GUIDE}"
+            )
+
+    def attach(self, replica: Replica[Any], start: Callable[..., None]) -> None:
+        """See `Replicated.attach`."""
+        replica.server.before_proposal = self._before_proposal
+        replica.server.before_upgrade = partial(self._before_upgrade, replica)
+        start(self._announce, replica)
+        start(self._drop_old_entries, replica)
+
+    def _before_proposal(self, request: bytes) -> None:
+        if obstacle := self.builds.obstacle():
+            if request.startswith(MAGIC):
+                if parse(request)[0] is not Request.COMMAND:
+                    return
+                request = request[HEADER_BYTES:]
+            if not _is_own(_split(request)[1]):
+                raise Unavailable(f"{obstacle}; nothing was written: {GUIDE}")
+
+    async def _before_upgrade(self, replica: Replica[Any]) -> None:
+        """Give the migrations a time, and refuse them if servers are changing their builds."""
+        await replica.do(type(self.state)._quorum_tick)  # noqa: SLF001 - ours
+        if self.builds.in_force and (obstacle := self.builds.obstacle()):
+            raise Unavailable(f"{obstacle}; nothing was changed: {GUIDE}")
+
+    async def _announce(self, replica: Replica[Any]) -> None:
+        """Announce our build if it is not in force, and again if the voters change before it is."""
+        server, announced_to = replica.server, None
+        announce = type(self.state)._quorum_announce  # noqa: SLF001 - ours
+        while True:
+            with suppress(QuorumError):
+                await replica.read(lambda _: None)
+                if not self.builds.obstacle():
+                    return
+                voters = list(server.statistics().members.voters)
+                if voters != announced_to:
+                    await replica.do(announce, server.id, own_build(), voters)
+                    announced_to = voters
+                    if not self.builds.obstacle():
+                        return
+                    self._warn_of_other_build()
+            await trio.sleep(ANNOUNCE_SECONDS)
+
+    def _warn_of_other_build(self) -> None:
+        if not self.builds.is_paused:
+            text = "%(obstacle)s. It refuses writes, and stops at the next command: " + GUIDE
+            log_event(WARNING, "sqlite_differs", text, obstacle=self.builds.obstacle())
+
+    async def _drop_old_entries(self, replica: Replica[Any]) -> None:
+        """Compact the log while it has commands that only an earlier build may apply."""
+        while True:
+            await trio.sleep(ANNOUNCE_SECONDS)
+            if self.builds.since and replica.server.statistics().first_index < self.builds.since:
+                with suppress(QuorumError):
+                    await replica.server.take_snapshot(keep_tail=False)
+
+
+def _split(payload: bytes) -> tuple[int | None, bytes]:
+    """Return the time of a command and its call. One from `quorum.encode` has no time."""
+    if payload.startswith(_DATED_MARK) and len(payload) > _DATED.size:
+        return _DATED.unpack_from(payload)[1], payload[_DATED.size :]
+    return None, payload
+
+
+def _is_own(call: bytes) -> bool:
+    return call.startswith(_OWN_NAMES, 1)

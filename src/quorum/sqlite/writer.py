@@ -1,0 +1,317 @@
+"""The connection on which commands and migrations run. It makes them atomic and deterministic.
+
+Several commands share one transaction, and each has a savepoint. Servers group the commands
+differently, and restart at different times, so nothing that a command sees may depend on the
+transaction or on the connection's history. What cannot be made equal is refused.
+"""
+
+from __future__ import annotations
+
+import gc
+import re
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from quorum.errors import MachineFailed
+from quorum.machine.local_errors import is_local
+from quorum.sqlite.connection import (
+    DESCRIBING_PRAGMAS,
+    PROGRESS_STEPS,
+    STEPS_MAX,
+    Connection,
+    Cursor,
+    Prepare,
+    too_many_steps,
+    watched,
+)
+from quorum.sqlite.functions import Functions
+
+_ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
+_ROWID_MAX: Final = 2**63 - 1
+"""After this row ID SQLite chooses random ones, or reports a full disk."""
+
+_RESERVED: Final = frozenset(
+    {"quorum_state", "quorum_command", "dbstat", "sqlite_dbpage", "sqlite_stmt"}
+)
+_REPLICATED_PRAGMAS: Final = DESCRIBING_PRAGMAS | {"user_version", "application_id"}
+_READABLE_PRAGMAS: Final = frozenset({"data_version", "page_size", "foreign_keys"})
+"""Pragmas that libraries read, and SQLite's own extensions, such as the full-text search."""
+
+_MIGRATION_PRAGMAS: Final = frozenset({"foreign_keys", "defer_foreign_keys", "legacy_alter_table"})
+"""Pragmas that scripts for changing a table set. Only the last has an effect in a migration."""
+
+_TABLE_IS_SECOND: Final = frozenset(
+    {sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_CREATE_TRIGGER}
+    | {sqlite3.SQLITE_SAVEPOINT}
+)
+_CHANGES_ROWS: Final = frozenset({sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+_MAY_NAME_TEMP: Final = _CHANGES_ROWS | {sqlite3.SQLITE_READ, sqlite3.SQLITE_ALTER_TABLE}
+"""`ALTER TABLE` reads and updates the temporary schema, and passes a column in its place."""
+
+_DEFERRED: Final = re.compile(r"(?is)(?<!not )\bdeferrable\s+initially\s+deferred\b")
+
+
+class _WriterCursor(Cursor):
+    """A cursor whose steps are counted, and whose errors cannot be hidden from the connection."""
+
+    steps = 0
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        """See `sqlite3.Cursor.execute`."""
+        return self._start(Cursor.execute, sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        """See `sqlite3.Cursor.executemany`."""
+        return self._start(Cursor.executemany, sql, parameters)
+
+    def _start(self, method: Any, sql: str, parameters: Any) -> Any:
+        writer: Any = self.connection
+        self.steps = 0
+        method(self, writer.before_statement(sql), parameters)
+        if self.lastrowid == _ROWID_MAX:
+            writer.problem = f"the row ID {_ROWID_MAX} is reserved"
+        return self
+
+    fetchone = watched(sqlite3.Cursor.fetchone)
+    fetchmany = watched(sqlite3.Cursor.fetchmany)
+    fetchall = watched(sqlite3.Cursor.fetchall)
+    __next__ = watched(sqlite3.Cursor.__next__)
+
+
+class Writer(Connection):
+    """The one connection that writes a server's database."""
+
+    _cursor_class = _WriterCursor
+
+    def __init__(self, path: Path, prepare: Prepare) -> None:
+        self.fault: BaseException | None = None
+        """The error of this computer, after which nothing is committed any more."""
+        self.problem = ""
+        """The reason why the command under way must be undone, even if it succeeds."""
+        self.is_over_limit = False
+        """True if the last command was stopped because of its steps."""
+        self._functions = Functions(self._refuse)
+        self._changes_tables = self._in_migration = self._counts_exactly = False
+        self._dropped: set[str] = set()
+        """The tables that the statement under way drops."""
+        self._running: Any = None
+        self._steps_max: float = STEPS_MAX
+        self._serials = count()
+        super().__init__(path, prepare, mode="rwc")
+
+    def _set_up(self, prepare: Prepare) -> None:
+        if self.run("PRAGMA page_count") == [(0,)]:
+            self.run("PRAGMA auto_vacuum = FULL")  # so no file, and no copy, has free pages
+        self.run("PRAGMA secure_delete = FAST")
+        super()._set_up(prepare)
+        self._functions.register(self)
+
+    # For the application.
+
+    def commit(self) -> NoReturn:
+        """Refuse to end the transaction, which is the state machine's."""
+        raise sqlite3.NotSupportedError(_ONE_TRANSACTION)
+
+    rollback = __enter__ = commit
+
+    def blobopen(self, *_args: Any, **_kwargs: Any) -> NoReturn:
+        """Refuse access that bypasses SQL, whose errors and results could differ by server."""
+        raise sqlite3.NotSupportedError("a command must use SQL: do this in a query")
+
+    backup = serialize = blobopen
+
+    # For the state machine.
+
+    def run(self, sql: str, *parameters: Any) -> list[Any]:
+        """See `Connection.run`."""
+        if self.fault is not None:
+            raise self.fault
+        return super().run(sql, *parameters)
+
+    def begin_command(self, seed: str, time: int | None, *, exactly: bool) -> None:
+        """Begin a command in the open transaction.
+
+        SQLite counts the steps of a cached statement across its runs, so servers would stop it at
+        different points. With `exactly` no statement comes from the cache. Without, the limit is
+        lower, and a command that `is_over_limit` must be repeated with it.
+        """
+        self._begin(seed, time, STEPS_MAX if exactly else STEPS_MAX // 4)
+        self._counts_exactly = exactly
+        self.run("SAVEPOINT quorum_command")
+
+    def end_command(self, *, keep: bool) -> str:
+        """Keep or undo the changes of a command. Return a reason if they cannot be kept."""
+        problem = self._end()
+        if self.in_transaction:
+            try:
+                self._release(keep=keep and not problem)
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
+                    raise
+                self._close_foreign_cursors()
+                self._release(keep=keep and not problem)
+        return problem
+
+    @contextmanager
+    def migrating(self, seed: str, time: int, steps_max: float) -> Iterator[None]:
+        """Run a migration in the open transaction, which must be rolled back if this raises."""
+        self._begin(seed, time, steps_max)
+        self._in_migration = True
+        try:
+            yield
+        finally:
+            self._in_migration = False
+            problem = self._end()
+            self.run("PRAGMA legacy_alter_table = OFF")
+            sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
+        if problem:
+            raise sqlite3.NotSupportedError(problem)
+        check_foreign_keys(self.run("SELECT * FROM pragma_foreign_key_check LIMIT 1"))
+
+    def abort(self) -> None:
+        """End the statement under way, and refuse all others. Any thread may call this."""
+        self.fault = MachineFailed("the server has stopped")
+        with suppress(sqlite3.ProgrammingError):  # it is closed already
+            sqlite3.Connection.interrupt(self)
+
+    def dispose(self) -> None:
+        """See `Connection.dispose`."""
+        self._functions.close()
+        super().dispose()
+
+    def _begin(self, seed: str, time: int | None, steps_max: float) -> None:
+        self.run("REPLACE INTO quorum_state (key) VALUES (0)")  # resets `last_insert_rowid()`
+        self._functions.begin(seed, time)
+        self._steps_max, self.problem, self.is_over_limit = steps_max, "", False
+        self._begin_call()
+
+    def _end(self) -> str:
+        self._end_call()
+        self._running, self._counts_exactly = None, False
+        if self.fault is not None:
+            raise self.fault
+        if not self.in_transaction:
+            return self.problem or "a ROLLBACK conflict clause or trigger has undone the command"
+        if self._changes_tables or self._functions.asked_for_now:
+            self._changes_tables = False
+            definitions = self.run("SELECT sql FROM sqlite_schema WHERE type IN ('table', 'index')")
+            asked = self._functions.asked_for_now
+            return self.problem or schema_problem([sql or "" for (sql,) in definitions], asked)
+        return self.problem
+
+    def _release(self, *, keep: bool) -> None:
+        if not keep:
+            self.run("ROLLBACK TO quorum_command")
+        self.run("RELEASE quorum_command")
+
+    def _close_foreign_cursors(self) -> None:
+        """Close the cursors that were made by `sqlite3.Cursor(db)`, of which we know nothing."""
+        for each in gc.get_referrers(self):
+            if isinstance(each, sqlite3.Cursor) and each is not self._own:
+                each.close()
+
+    # For cursors.
+
+    def before_statement(self, sql: str) -> str:
+        """Return the text with which a statement is run."""
+        self._dropped.clear()
+        return f"/* {next(self._serials)} */ {sql}" if self._counts_exactly else sql
+
+    def before_step(self, cursor: Cursor) -> None:
+        """Raise if the command has caught an error after which it must not go on."""
+        if self.fault is not None:
+            raise self.fault
+        super().before_step(cursor)
+        if self._in_call and self.problem:
+            raise sqlite3.NotSupportedError(self.problem)
+        if self._in_call and not self.in_transaction:
+            raise sqlite3.OperationalError("this command was rolled back, and cannot go on")
+        self._running = cursor
+
+    def judge(self, error: Exception) -> Exception:
+        """Return the exception for the command, and remember an error of this computer."""
+        code = getattr(error, "sqlite_errorcode", None)
+        if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+            # We hold the write lock, so the command is in its own way, as on all other servers.
+            return sqlite3.OperationalError(
+                f"{error}: fetch all rows of its other statements first"
+            )
+        if code == sqlite3.SQLITE_INTERRUPT and self.is_over_limit:
+            return sqlite3.OperationalError(self.problem)
+        if is_local(error):
+            self.fault = error
+            return error
+        return super().judge(error)
+
+    # Callbacks of SQLite.
+
+    def _must_stop(self) -> bool:
+        if self._is_trusted or self._running is None:
+            return False
+        self._running.steps += PROGRESS_STEPS
+        if self._running.steps > self._steps_max:
+            self.is_over_limit, self.problem = True, too_many_steps(int(self._steps_max))
+        return self.is_over_limit
+
+    def _refusal_of(
+        self, action: int, first: str | None, second: str | None, schema: str | None
+    ) -> str:
+        name = ((second if action in _TABLE_IS_SECOND else first) or "").lower()
+        if action == sqlite3.SQLITE_TRANSACTION:
+            return _ONE_TRANSACTION
+        if action == sqlite3.SQLITE_PRAGMA:
+            return "" if self._allows_pragma(name, second) else f"PRAGMA {name} is not replicated"
+        if action == sqlite3.SQLITE_ATTACH or (schema == "temp" and action not in _MAY_NAME_TEMP):
+            return "attached and temporary tables are not replicated: use ordinary ones"
+        if name in _RESERVED and action != sqlite3.SQLITE_ANALYZE:
+            return f"the name {name} is reserved"
+        return self._note_change(action, name)
+
+    def _allows_pragma(self, name: str, argument: str | None) -> bool:
+        return (
+            name in _REPLICATED_PRAGMAS
+            or (name in _READABLE_PRAGMAS and argument is None)
+            or (name in _MIGRATION_PRAGMAS and self._in_migration)
+        )
+
+    def _note_change(self, action: int, table: str) -> str:
+        """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
+        if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
+            self._changes_tables = True
+        elif action == sqlite3.SQLITE_DROP_TABLE:
+            self._dropped.add(table)
+        elif action in _CHANGES_ROWS and self._dropped and not table.startswith("sqlite_"):
+            refusal = f"this DROP TABLE would change the rows of {table}: use a `@migration`"
+            return "" if table in self._dropped else refusal
+        return ""
+
+    def _refuse(self, reason: str) -> NoReturn:
+        self._refusal = reason
+        raise ValueError(reason)
+
+
+def schema_problem(definitions: list[str], asked_for_now: set[str]) -> str:
+    """Return the reason why tables and indexes with these definitions cannot be replicated."""
+    for sql in definitions:
+        if _DEFERRED.search(sql):
+            return "foreign keys cannot be INITIALLY DEFERRED: commands share a transaction"
+        for name in sorted(asked_for_now):  # an index entry could never be found again
+            if re.search(rf"(?is)(^create (unique )?index.*|\bas\s*\([^,]*)\b{name}\s*\(", sql):
+                return (
+                    f"an index or a generated column uses {name}(), so that function cannot take "
+                    f"'now': write CURRENT_TIMESTAMP"
+                )
+    return ""
+
+
+def check_foreign_keys(violations: list[Any]) -> None:
+    """Raise `IntegrityError` if `PRAGMA foreign_key_check` has returned a row."""
+    for table, rowid, parent, _ in violations:
+        raise sqlite3.IntegrityError(
+            f"FOREIGN KEY constraint failed: row {rowid} of {table} refers to a row that {parent} "
+            f"does not have"
+        )

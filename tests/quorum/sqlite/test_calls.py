@@ -1,0 +1,189 @@
+"""Nothing that a call opens or sets outlives it, and no use of `self.db` stops a server."""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from typing import Any
+
+import cbor2
+import pytest
+
+from quorum import ConfigError, Failed, command, encode, migration
+from quorum.sqlite import calls, connection, writer
+from quorum.testing import open_cluster
+from tests.quorum.sqlite.shop import ADD, ENDLESS, Shop, apply, names, run, select, start
+
+ROWS = "SELECT name FROM items"
+
+USES: dict[str, Any] = {
+    "open cursor": lambda db: db.execute(ROWS),
+    "open write": lambda db: db.execute("UPDATE items SET name = name RETURNING id"),
+    "foreign cursor": lambda db: sqlite3.Cursor(db).execute(ROWS),
+    "foreign write": lambda db: sqlite3.Cursor(db).execute("UPDATE items SET id = id RETURNING id"),
+    "open blob": lambda db: db.blobopen("items", "name", 1, readonly=True),
+    "written blob": lambda db: db.blobopen("items", "name", 1, readonly=True).write(b"x"),
+    "pragma": lambda db: db.execute("PRAGMA case_sensitive_like = ON"),
+    "order": lambda db: db.execute("PRAGMA reverse_unordered_selects = ON"),
+    "attach": lambda db: db.execute("ATTACH ':memory:' AS other"),
+    "temporary table": lambda db: db.executescript("CREATE TEMP TABLE items (name)"),
+    "savepoint": lambda db: db.execute("SAVEPOINT forgotten"),
+    "commit": lambda db: db.executescript("COMMIT; BEGIN"),
+    "function": lambda db: db.create_function("upper", 1, str),
+    "authorizer": lambda db: db.set_authorizer(lambda *_: sqlite3.SQLITE_DENY),
+    "progress": lambda db: db.set_progress_handler(lambda: True, 1),
+    "limit": lambda db: db.setlimit(sqlite3.SQLITE_LIMIT_SQL_LENGTH, 1),
+    "isolation": lambda db: setattr(db, "isolation_level", None),
+    "factory": lambda db: setattr(db, "text_factory", bytes),
+    "interrupt": lambda db: (db.execute(ROWS), db.interrupt()),
+    "close": lambda db: db.close(),
+}
+
+PROBE = (
+    "SELECT upper(name) FROM items WHERE name LIKE '%X' "
+    "AND NOT EXISTS (SELECT 1 FROM pragma_table_list WHERE schema = 'other')"
+)
+
+KEPT: list[Any] = []
+
+
+class Careless(Shop):
+    """Keeps what it has opened, as a reference cycle does until the next garbage collection."""
+
+    @command
+    def use(self, how: str) -> None:
+        """Use the connection in a command."""
+        self.ask(how)
+
+    def ask(self, how: str) -> None:
+        """Use the connection, and ignore a refusal."""
+        try:
+            KEPT.append(USES[how](self.db))
+        except sqlite3.Error as error:
+            KEPT.append(error)
+
+
+@pytest.mark.parametrize("in_query", [False, True])
+@pytest.mark.parametrize("how", USES)
+def test_no_use_of_the_connection_affects_a_later_call(tmp_path, how, in_query):
+    """Later commands are applied, and later queries see them, with the usual settings."""
+    machine = start(tmp_path, Careless)
+    apply(machine, 1, run(ADD("ax"), ADD("bx"), ADD("cx")))
+    if in_query:
+        machine.machine.look(lambda shop: shop.ask(how))
+    else:
+        apply(machine, 2, encode(Careless.use, how))
+    (result,) = apply(machine, 3, run(ADD("dx"), PROBE))
+    assert [["AX"], ["BX"], ["CX"], ["DX"]] == cbor2.loads(result) == select(machine, PROBE)
+    KEPT.clear()
+    machine.close()
+
+
+def test_a_connection_is_useless_after_its_call(tmp_path):
+    """A library that keeps it cannot write outside a command."""
+    machine = start(tmp_path)
+    for db in (machine.machine.state.db, machine.machine.look(lambda shop: shop.db)):
+        with pytest.raises(sqlite3.ProgrammingError, match="has ended"):
+            db.execute(ADD("a"))
+    machine.close()
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [ENDLESS, f"INSERT INTO codes {ENDLESS}", ENDLESS.replace("count(*)", "i")],
+    ids=["read", "write", "rows"],
+)
+@pytest.mark.parametrize("catch", [False, True])
+def test_an_endless_statement_fails_only_its_command(monkeypatch, statement, catch):
+    """The other commands of the run are kept."""
+    monkeypatch.setattr(writer, "STEPS_MAX", 400_000)
+    machine = start()
+    endless = run(ADD("lost"), statement, catch=catch)
+    _, result, _ = apply(machine, 1, run(ADD("a")), endless, run(ADD("b")))
+    assert "was stopped after 400,000 steps" in result.reason
+    assert ["a", "b"] == names(machine)
+
+
+def test_an_endless_query_ends_without_a_timeout(monkeypatch):
+    """So it cannot block the event loop or a thread for ever."""
+    monkeypatch.setattr(connection, "QUERY_STEPS_MAX", 400_000)
+    monkeypatch.setattr("quorum.sqlite.files.QUERY_STEPS_MAX", 400_000)
+    with pytest.raises(sqlite3.NotSupportedError, match="was stopped"):
+        select(start(), ENDLESS)
+
+
+def test_the_limit_of_steps_does_not_depend_on_what_a_connection_has_run_before(monkeypatch):
+    """A server that has just restarted stops the same commands as one with cached statements."""
+    monkeypatch.setattr(writer, "STEPS_MAX", 400_000)
+
+    class Counting(Shop):
+        @command
+        def count(self, last: int) -> None:
+            self.db.execute(ENDLESS.replace("i FROM n", "i + 1 FROM n WHERE i < ?"), (last,))
+
+    running = start(kind=Counting)
+    commands = [encode(Counting.count, last) for last in range(20_000, 36_000, 700)]
+    outcomes = apply(running, 1, *commands)
+    assert {False, True} == {isinstance(each, Failed) for each in outcomes}
+    assert outcomes == [apply(start(kind=Counting), 1, each)[0] for each in commands]
+
+
+def test_one_method_prepares_the_connections_of_commands_queries_and_copies(tmp_path):
+    """Its functions, collations and row factory survive restarts and snapshots."""
+
+    class Prepared(Shop):
+        schema = f"""{Shop.schema}
+            CREATE TABLE t (a TEXT COLLATE backwards PRIMARY KEY, b AS (twice(a))) WITHOUT ROWID
+        """
+
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_function("twice", 1, lambda text: 2 * text, deterministic=True)
+            db.create_collation("backwards", lambda a, b: (a < b) - (a > b))
+            db.row_factory = sqlite3.Row
+
+    machine = start(tmp_path, Prepared)
+    apply(machine, 1, run("INSERT INTO t VALUES ('a'), ('b')"))
+    machine.restore(machine.snapshot())
+    machine.close()
+    machine = start(tmp_path, Prepared)
+    apply(machine, 2, run("INSERT INTO t VALUES (twice('c'))"))
+    found = machine.machine.look(lambda it: [row["b"] for row in it.db.execute("SELECT * FROM t")])
+    assert ["cccc", "bb", "aa"] == found
+    assert b"".join(machine.state_digest())
+    machine.close()
+
+
+async def test_commands_and_migrations_have_the_time_of_their_proposer(autojump_clock, monkeypatch):
+    """It is equal on all servers and in a replay. A slightly late clock sets nothing back."""
+
+    class Dated(Shop):
+        @migration(2)
+        def stamp(self) -> None:
+            self.db.execute("INSERT INTO items (name) VALUES (CURRENT_TIMESTAMP)")
+
+    forms = ["CURRENT_TIMESTAMP", "datetime('NOW')", "datetime()", "strftime('%Y-%m-%d %H:%M:%S')"]
+    forms += ["CURRENT_DATE || ' ' || CURRENT_TIME", "datetime('now', '+0 days')"]
+    async with open_cluster(Dated) as cluster:
+        shop = cluster.replicas["n1"]
+        monkeypatch.setattr(calls, "time_ns", lambda: 10**18)
+        for form in forms:
+            await shop.do(Shop.run, [f"INSERT INTO items (name) VALUES ({form})"])
+            monkeypatch.setattr(calls, "time_ns", lambda: 10**18 - 5 * 10**9)
+        monkeypatch.setattr(calls, "time_ns", lambda: 10**18 + 86_400 * 10**9)
+        await shop.server.upgrade(2)
+        monkeypatch.setattr(calls, "time_ns", time.time_ns)
+        await cluster.stop("n2")
+        await cluster.start("n2")
+        expected = ["2001-09-09 01:46:40"] * len(forms) + ["2001-09-10 01:46:40"]
+        assert [expected] * 3 == [each.names() for each in await cluster.settle()]
+
+
+def test_the_schema_cannot_read_the_clock():
+    """Each server runs it at its own first start."""
+
+    class Early(Shop):
+        schema = f"{Shop.schema} INSERT INTO codes VALUES (CURRENT_TIMESTAMP)"
+
+    with pytest.raises(ConfigError, match="cannot read the clock"):
+        start(kind=Early)

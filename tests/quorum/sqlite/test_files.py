@@ -1,0 +1,217 @@
+"""A database lives in its directory, is bounded, and moves into and out of ordinary files."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import sys
+import threading
+from contextlib import ExitStack, closing
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from quorum import ConfigError, JournalStorage, MachineFailed, Members, StorageError, command
+from quorum.backup import restore
+from quorum.cli.app import main
+from quorum.sqlite import export_file, files, import_file
+from quorum.testing import open_cluster
+from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, start, start_cluster
+
+FILL = """
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})
+    INSERT INTO items (name) SELECT printf('%1000s', i) FROM n
+""".format
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it lists the open files in /proc")
+def test_large_commands_and_queries_open_no_file_outside_the_directory(tmp_path):
+    """So they work with a read-only root. SQLite would spill savepoints and sorts to /tmp."""
+    seen: set[str] = set()
+
+    def note_files(value):
+        paths = Path("/proc/self/fd").iterdir()
+        seen.update(os.path.realpath(path) for path in paths if value.endswith("000"))
+        return value
+
+    class Watched(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_function("note_files", 1, note_files)
+
+    machine = start(tmp_path, Watched)
+    sort = "SELECT note_files(name) FROM (SELECT name FROM items ORDER BY name DESC LIMIT 9999)"
+    apply(machine, 1, run(FILL(5000)), run("UPDATE items SET name = note_files(name)", sort))
+    machine.machine.look(lambda shop: shop.select(sort))
+    machine.close()
+    assert seen
+    assert not [path for path in seen if "etilqs" in path]
+
+
+def test_a_tracer_that_wraps_sqlite3_connect_does_not_prevent_copies(monkeypatch, tmp_path):
+    """OpenTelemetry makes that function return a proxy, which `Connection.backup` refuses."""
+    monkeypatch.setattr(sqlite3, "connect", lambda *_, **__: SimpleNamespace())
+    machine = start(tmp_path)
+    apply(machine, 1, run(ADD("a"), "SELECT date(0)"))
+    machine.sync(1)
+    machine.restore(machine.snapshot())
+    assert ["a"] == names(machine)
+    machine.close()
+
+
+def test_the_write_ahead_log_is_bounded_although_reads_always_overlap(monkeypatch, tmp_path):
+    """Each read ends only after the next has begun, or is held back. None is stopped."""
+    monkeypatch.setattr(files, "WAL_BYTES_MAX", 500_000)
+    machine = start(tmp_path)
+    apply(machine, 1, run(FILL(100)))
+    largest, answers = 0, []
+
+    def read(has_begun: threading.Event, may_end: threading.Event) -> None:
+        answers.append(machine.machine.look(lambda _: (has_begun.set(), may_end.wait())))
+
+    with ExitStack() as threads:
+        earlier = threading.Event()
+        for index in range(2, 42):
+            has_begun, may_end = threading.Event(), threading.Event()
+            thread = threading.Thread(target=read, args=(has_begun, may_end))
+            thread.start()
+            threads.callback(thread.join)
+            threads.callback(may_end.set)
+            has_begun.wait(0.1)
+            earlier.set()
+            assert has_begun.wait(30)
+            earlier = may_end
+            apply(machine, index, run(f"UPDATE items SET name = printf('%1000s', {index})"))
+            largest = max(largest, next(tmp_path.glob("*-wal")).stat().st_size)
+    machine.close()
+    assert (40, True) == (len(answers), largest < 1_500_000)
+
+
+def test_one_long_read_holds_no_other_read_back(monkeypatch, tmp_path):
+    """That would not shorten the write-ahead log, as during a backup."""
+    monkeypatch.setattr(files, "WAL_BYTES_MAX", 100_000)
+    machine = start(tmp_path)
+    write = machine.export()
+    for index in range(1, 5):
+        apply(machine, index, run(FILL(100)))
+        assert 100 * index == len(names(machine))
+    write(tmp_path / "copy")
+    names(machine)
+    assert 0 == next(tmp_path.glob("*-wal")).stat().st_size
+    machine.close()
+
+
+def test_a_copy_has_no_free_pages_and_no_deleted_rows():
+    """It is as small as the rows that are left."""
+    machine = start()
+    apply(machine, 1, run(ADD("secret"), FILL(1000), ADD("kept")))
+    apply(machine, 2, run("DELETE FROM items WHERE name != 'kept'"))
+    copy = machine.snapshot()
+    assert (True, False) == (len(copy) < 40_000, b"secret" in copy)
+
+
+VIRTUAL = {
+    "fts5(words, content=items, content_rowid=id)": "(rowid, words) VALUES ({0}, 'a{0}')",
+    "fts5(words, content='')": "(rowid, words) VALUES ({0}, 'a{0}')",
+    "fts5(words)": "VALUES ('a{0}')",
+    "fts4(words, content='')": "(docid, words) VALUES ({0}, 'a{0}')",
+    "fts4(words)": "VALUES ('a{0}')",
+    "rtree(id, low, high)": "VALUES ({0}, 0, {0})",
+}
+
+
+@pytest.mark.parametrize("module", VIRTUAL)
+def test_digests_agree_with_any_virtual_table_however_commands_are_grouped(module):
+    """They still show a row that differs."""
+    commands = [run(f"CREATE VIRTUAL TABLE v USING {module}")]
+    commands += [run(f"INSERT INTO v {VIRTUAL[module].format(n)}") for n in range(1, 60)]
+    whole, stepwise = start(), start()
+    assert {b"\x80"} == set(apply(whole, 1, *commands))
+    for index, each in enumerate(commands, 1):
+        apply(stepwise, index, each)
+    assert whole.state_digest() == stepwise.state_digest()
+    apply(whole, 99, run(f"INSERT INTO v {VIRTUAL[module].format(99)}"))
+    assert whole.state_digest() != stepwise.state_digest()
+
+
+async def test_a_full_text_index_does_not_end_the_comparison(autojump_clock):
+    """A command that is not deterministic is reported, although the index cannot be scanned."""
+    local = count()
+
+    class Careless(Shop):
+        schema = f"{Shop.schema} CREATE VIRTUAL TABLE v USING {next(iter(VIRTUAL))}"
+
+        @command
+        def stamp(self) -> None:
+            self.db.execute(ADD(next(local)))
+
+    with pytest.raises(MachineFailed):
+        async with open_cluster(Careless) as cluster:
+            await cluster.replicas["n1"].do(Careless.stamp)
+
+
+def test_the_digest_ignores_the_order_of_rows_and_the_tables_of_litestream():
+    """It counts equal rows."""
+    one, other = start(), start()
+    create = "CREATE TABLE links (a, b)"
+    apply(one, 1, run(create, "INSERT INTO links VALUES (1, 2), (3, 4)"))
+    apply(other, 1, run(create, "INSERT INTO links VALUES (3, 4), (1, 2)"))
+    other._writer.run("CREATE TABLE _litestream_seq (id INTEGER PRIMARY KEY, seq INTEGER)")
+    assert one.state_digest() == other.state_digest()
+    apply(other, 2, run("INSERT INTO links VALUES (1, 2), (1, 2)"))
+    assert one.state_digest() != other.state_digest()
+
+
+def ordinary(path: Path, script: str) -> Path:
+    """Write an ordinary file with the tables of the shop."""
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(f"{Shop.schema} {script}")
+    return path
+
+
+async def test_an_ordinary_file_founds_a_cluster_and_comes_out_again(nursery, tmp_path):
+    """Row IDs are kept, free pages are not, and a new server gets the rows."""
+    script = f"""
+        PRAGMA journal_mode = WAL; {FILL(500)}; DELETE FROM items; {ADD("old")};
+        INSERT INTO codes (rowid, code) VALUES (7, 'x'); CREATE TABLE bare (a);
+        INSERT INTO bare (rowid, a) VALUES (9, 'y');
+    """
+    source, backup = ordinary(tmp_path / "app.sqlite", script), tmp_path / "backup"
+    assert 0 == await trio.to_thread.run_sync(main, ["sqlite", "import", str(source), str(backup)])
+    assert backup.stat().st_size < 50_000
+    storage = JournalStorage(tmp_path / "ann", node="ann", cluster="shop")
+    await restore(backup, storage, Members(voters=("ann",)))
+    cluster = await start_cluster(nursery, tmp_path, names=("ann",))
+    await cluster.start("bob")
+    await cluster.replicas["ann"].do(Shop.add, "new")
+    await cluster.servers["ann"].add_member("bob")
+    await cluster.replicas["bob"].do(Shop.add, "newer")
+    await cluster.servers["bob"].backup(backup)
+    export_file(backup, tmp_path / "out.sqlite")
+    with closing(sqlite3.connect(tmp_path / "out.sqlite")) as db:
+        assert [("old",), ("new",), ("newer",)] == db.execute("SELECT name FROM items").fetchall()
+        assert [(7, 9)] == db.execute("SELECT codes.rowid, bare.rowid FROM codes, bare").fetchall()
+        assert [(1,)] == db.execute("PRAGMA auto_vacuum").fetchall()
+        assert not db.execute("SELECT 1 FROM sqlite_schema WHERE name LIKE 'quorum%'").fetchall()
+    with pytest.raises(FileExistsError):
+        export_file(backup, source)
+    with pytest.raises(StorageError, match="not an intact backup"):
+        export_file(source, tmp_path / "other")
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("CREATE TABLE t (a REFERENCES items); INSERT INTO t VALUES (5)", "row 1 of t"),
+        ("CREATE TABLE t (a REFERENCES items DEFERRABLE INITIALLY DEFERRED)", "DEFERRED"),
+    ],
+)
+def test_a_file_that_breaks_a_rule_is_not_imported(tmp_path, script, reason):
+    """Each later migration would fail, or a commit would stop the servers."""
+    source = ordinary(tmp_path / "app.sqlite", script)
+    with pytest.raises(ConfigError, match=reason):
+        import_file(source, tmp_path / "backup")
+    assert [source] == list(tmp_path.iterdir())

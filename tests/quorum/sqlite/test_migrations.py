@@ -1,0 +1,115 @@
+"""A migration of a `Database` loses nothing, and stops no server."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any
+
+import pytest
+
+from quorum import CommandFailed, MachineFailed, migration
+from quorum.machine.state_machine import switch_version
+from quorum.sqlite import calls
+from quorum.testing import check_upgrade, open_cluster
+from tests.quorum.sqlite.shop import ADD, ENDLESS, Shop, apply, run, select, start, start_cluster
+
+FAMILY = (
+    ADD("pear"),
+    "CREATE TABLE orders (item REFERENCES items ON DELETE CASCADE, temp, note)",
+    "INSERT INTO orders VALUES (1, 2, 3)",
+)
+
+REBUILD = """
+    CREATE TABLE rebuilt (id INTEGER PRIMARY KEY, name TEXT NOT NULL CHECK (name != ''));
+    INSERT INTO rebuilt SELECT * FROM items;
+    DROP TABLE items;
+    ALTER TABLE rebuilt RENAME TO items;
+"""
+
+
+def release(script: str) -> Any:
+    """Return a release of the shop whose migration runs this script."""
+
+    class Next(Shop):
+        @migration(2)
+        def change(self) -> None:
+            self.db.executescript(script)
+
+    return Next
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        REBUILD,
+        f"PRAGMA foreign_keys = OFF; {REBUILD} PRAGMA foreign_key_check; PRAGMA foreign_keys = ON",
+        f"CREATE VIEW v AS SELECT * FROM items; PRAGMA legacy_alter_table = ON; {REBUILD}",
+        "ALTER TABLE items ADD price INTEGER NOT NULL DEFAULT 1 CHECK (price > 0)",
+        "ALTER TABLE items ADD size INTEGER AS (length(name)) NOT NULL",
+        "ALTER TABLE items ADD parent INTEGER DEFAULT 1 REFERENCES items",
+        "CREATE TABLE s (a INTEGER) STRICT; ALTER TABLE s ADD b TEXT",
+        "ALTER TABLE items RENAME COLUMN id TO number",
+        "ALTER TABLE items RENAME TO goods; ALTER TABLE goods RENAME TO items",
+        "ALTER TABLE orders DROP COLUMN temp",
+        "CREATE VIRTUAL TABLE f USING fts5(a); ALTER TABLE f RENAME TO g; DROP TABLE g",
+    ],
+)
+def test_every_way_to_change_a_table_keeps_its_children(script):
+    """Afterwards foreign keys are enforced again, and no pragma of the migration remains."""
+    machine = start(kind=release(script))
+    apply(machine, 1, run(*FAMILY))
+    machine.rehearsal(2)()
+    switch_version(machine, 1, 2, 2)
+    assert [[1]] == select(machine, "SELECT item FROM orders")
+    assert [(0,)] == machine._writer.run("PRAGMA legacy_alter_table")
+    (orphan,) = apply(machine, 3, run("INSERT INTO orders (item) VALUES (99)"))
+    assert "FOREIGN KEY" in orphan.reason
+
+
+@pytest.mark.parametrize(
+    ("script", "error", "text"),
+    [
+        ("CREATE UNIQUE INDEX i ON items (name)", sqlite3.IntegrityError, "UNIQUE"),
+        ("DELETE FROM items", sqlite3.IntegrityError, "row 1 of orders"),
+        ("ALTER TABLE items ADD a DEFAULT 0 CHECK (a > 0)", sqlite3.DatabaseError, "CHECK"),
+        ("UPDATE OR ROLLBACK items SET name = NULL", sqlite3.IntegrityError, "NOT NULL"),
+        ("COMMIT", sqlite3.NotSupportedError, "one transaction"),
+        (ENDLESS, sqlite3.OperationalError, "was stopped after"),
+    ],
+)
+async def test_a_migration_that_fails_on_the_real_data_is_rolled_back(
+    autojump_clock, monkeypatch, script, error, text
+):
+    """`upgrade` raises its error, and all servers go on at version 1, also after a restart."""
+    monkeypatch.setattr(calls, "STEPS_MAX", 0)
+    async with open_cluster(release(f"DROP TABLE codes; {script}")) as cluster:
+        shop = cluster.replicas["n1"]
+        await shop.do(Shop.run, [*FAMILY, ADD("pear")])
+        with pytest.raises(error, match=text) as raised:
+            await shop.server.upgrade(2)
+        assert isinstance(raised.value, CommandFailed)
+        await cluster.stop("n2")
+        await cluster.start("n2")
+        await shop.do(Shop.run, ["INSERT INTO codes VALUES ('x')"])
+        with pytest.raises(sqlite3.IntegrityError):
+            await shop.do(Shop.run, ["INSERT INTO orders (item) VALUES (99)"])
+        assert [["pear", "pear"]] * 3 == [each.names() for each in await cluster.settle()]
+        assert {1} == {server.statistics().version for server in cluster.servers.values()}
+
+
+async def test_a_migration_is_rehearsed_on_a_backup_and_succeeds_after_a_repair(nursery, tmp_path):
+    """The backup has a duplicate that the test's own commands lack."""
+    unique = release(f"{REBUILD} CREATE UNIQUE INDEX i ON items (name)")
+    cluster = await start_cluster(nursery, tmp_path, unique, names=("ann",))
+    ann, backup = cluster.replicas["ann"], tmp_path / "backup"
+    await ann.do(Shop.run, [*FAMILY, ADD("pear")])
+    await ann.server.backup(backup)
+    with pytest.raises(MachineFailed, match="UNIQUE"):
+        check_upgrade(Shop, unique, backup=backup)
+    with pytest.raises(sqlite3.IntegrityError):
+        await ann.server.upgrade(2)
+    await ann.do(Shop.run, ["DELETE FROM items WHERE id = 2"])
+    await ann.server.backup(backup)
+    check_upgrade(Shop, unique, backup=backup)
+    await ann.server.upgrade(2)
+    assert [[1]] == await ann.read(Shop.select, "SELECT item FROM orders")
