@@ -79,14 +79,14 @@ class Builds:
         running = {name: it for name, it in self.announcements.items() if it == self.in_force}
         return self if running == self.announcements else evolve(self, announcements=running)
 
-    def obstacle(self) -> str:
-        """Return the reason why this server must not propose commands, if there is one."""
+    def obstacle(self, build: str) -> str:
+        """Return the reason why a server with this build must propose nothing, if there is one."""
         if self.is_paused:
             known = ", ".join(f"{name} has {it}" for name, it in self.announcements.items())
             return (
                 f"writes are paused until a majority of the servers has started with the same "
                 f"build of SQLite ({known or 'none has so far'})"
             )
-        if self.in_force != own_build():
-            return f"this server has SQLite {own_build()}, but the cluster uses {self.in_force}"
+        if self.in_force != build:
+            return f"this server has SQLite {build}, but the cluster uses {self.in_force}"
         return ""

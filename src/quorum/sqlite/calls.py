@@ -72,7 +72,7 @@ class Calls(Replicated[Any]):
 
     def __init__(self, state: object, call_bytes_max: float) -> None:
         super().__init__(state, call_bytes_max=call_bytes_max - _DATED.size)
-        self.builds = Builds()
+        self.builds, self._build = Builds(), own_build()
         self.index: Index = 0
         self.time = 0
         """The index of the last call, and its Unix time in milliseconds."""
@@ -167,10 +167,14 @@ class Calls(Replicated[Any]):
 
     # The build of SQLite (see `quorum.sqlite.builds`).
 
+    @property
+    def _obstacle(self) -> str:
+        return self.builds.obstacle(self._build)
+
     def _check_build(self, what: str) -> None:
-        if self.builds.in_force not in ("", own_build()):
+        if self.builds.in_force not in ("", self._build):
             raise MachineTooOld(
-                f"{what} needs SQLite {self.builds.in_force}, and this server has {own_build()}, "
+                f"{what} needs SQLite {self.builds.in_force}, and this server has {self._build}, "
                 f"which could give other results. It stops, and its data is intact: start it with "
                 f"the cluster's build. To change that, {GUIDE}"
             )
@@ -183,7 +187,7 @@ class Calls(Replicated[Any]):
         start(self._drop_old_entries, replica)
 
     def _before_proposal(self, request: bytes) -> None:
-        if obstacle := self.builds.obstacle():
+        if obstacle := self._obstacle:
             if request.startswith(MAGIC):
                 if parse(request)[0] is not Request.COMMAND:
                     return
@@ -194,7 +198,7 @@ class Calls(Replicated[Any]):
     async def _before_upgrade(self, replica: Replica[Any]) -> None:
         """Give the migrations a time, and refuse them if servers are changing their builds."""
         await replica.do(type(self.state)._quorum_tick)  # noqa: SLF001 - ours
-        if self.builds.in_force and (obstacle := self.builds.obstacle()):
+        if self.builds.in_force and (obstacle := self._obstacle):
             raise Unavailable(f"{obstacle}; nothing was changed: {GUIDE}")
 
     async def _announce(self, replica: Replica[Any]) -> None:
@@ -204,13 +208,13 @@ class Calls(Replicated[Any]):
         while True:
             with suppress(QuorumError):
                 await replica.read(lambda _: None)
-                if not self.builds.obstacle():
+                if not self._obstacle:
                     return
                 voters = list(server.statistics().members.voters)
                 if voters != announced_to:
-                    await replica.do(announce, server.id, own_build(), voters)
+                    await replica.do(announce, server.id, self._build, voters)
                     announced_to = voters
-                    if not self.builds.obstacle():
+                    if not self._obstacle:
                         return
                     self._warn_of_other_build()
             await trio.sleep(ANNOUNCE_SECONDS)
@@ -218,7 +222,7 @@ class Calls(Replicated[Any]):
     def _warn_of_other_build(self) -> None:
         if not self.builds.is_paused:
             text = "%(obstacle)s. It refuses writes, and stops at the next command: " + GUIDE
-            log_event(WARNING, "sqlite_differs", text, obstacle=self.builds.obstacle())
+            log_event(WARNING, "sqlite_differs", text, obstacle=self._obstacle)
 
     async def _drop_old_entries(self, replica: Replica[Any]) -> None:
         """Compact the log while it has commands that only an earlier build may apply."""
