@@ -16,7 +16,8 @@ import sys
 import time
 from pathlib import Path
 
-UNITS = Path(__file__).resolve().parents[1] / "deploy"
+ROOT = Path(__file__).resolve().parents[1]
+UNITS = {path.name: path for path in [*ROOT.glob("deploy/*"), *ROOT.glob("apps/*/deploy/*")]}
 HOME = Path(os.environ["RUNBOOK_HOME"])
 """For `NAME.pid` and `NAME.log` of each unit."""
 PLACES: dict[str, str] = json.loads(os.environ["RUNBOOK_PLACES"])
@@ -28,7 +29,7 @@ ENDED = re.compile(r"State:\tZ.*Threads:\t1\n", re.DOTALL)
 def start(name: str) -> None:
     """Start a unit in a session of its own, as systemd does; it outlives this process."""
     template, _, instance = name.partition("@")
-    text = (UNITS / f"{template}@.service").read_text().replace("%i", instance)
+    text = UNITS[f"{template}@.service"].read_text().replace("%i", instance)
     for before, after in PLACES.items():
         text = text.replace(before, after)
     found = dict(

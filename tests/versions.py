@@ -104,9 +104,10 @@ def lock() -> int:
         "--no-annotate", "--no-emit-index-url",
         "--custom-compile-command", "python -m tests.versions --lock",
         "--no-emit-package", "quorumkit", "--output-file", "tests/requirements.txt",
-        "pyproject.toml", *(f"{one}/pyproject.toml" for one in APPLICATIONS),
+        "pyproject.toml", *(f"{one}/pyproject.toml" for one in APPLICATIONS), "-",
     ]  # fmt: skip
-    return subprocess.run(command, cwd=ROOT, check=False).returncode
+    library = b"--editable ."  # the applications need it, and must get it from here
+    return subprocess.run(command, cwd=ROOT, input=library, check=False).returncode
 
 
 def run_tests(python: str, versions: str, tests: list[str]) -> str:
