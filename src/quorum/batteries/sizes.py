@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, Final
 
@@ -84,7 +84,7 @@ def _encoded_size(value: Any) -> int:
         return 0
 
 
-_form_of: Final = cache(Form)
+_form_of: Final[Callable[[Any], Form]] = cache(Form)
 
 
 @cache

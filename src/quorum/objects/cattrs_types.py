@@ -233,7 +233,9 @@ def _converter() -> Cbor2Converter:
     converter.register_structure_hook(datetime, _typed_datetime)
     converter.register_structure_hook(int, _number)
     converter.register_structure_hook(float, _number)
-    converter.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
+    converter.register_structure_hook_func(
+        lambda kind: kind in (object, NoneType), lambda value, _: value
+    )
     _register(converter, lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
     _register(converter, is_field_type, lambda kind: field_type_hooks(kind, _hooks))
     _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))

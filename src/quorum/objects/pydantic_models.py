@@ -11,9 +11,11 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
+from decimal import Decimal
 from enum import Enum, EnumType
 from functools import cache, partial
+from inspect import get_annotations
 from ipaddress import (
     IPv4Address,
     IPv4Interface,
@@ -22,8 +24,18 @@ from ipaddress import (
     IPv6Interface,
     IPv6Network,
 )
-from types import UnionType
-from typing import Annotated, Any, Final, Literal, Optional, Union, get_args, get_origin
+from pathlib import PurePath
+from types import NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from quorum.objects.hooks import Hooks
 
@@ -68,8 +80,17 @@ def model_types(kind: Any) -> dict[str, Any]:
     kind.model_rebuild(raise_errors=False)  # resolves annotations that are strings
     types = {name: _stored_type(kind, field) for name, field in kind.model_fields.items()}
     if kind.model_config.get("extra") == "allow":
-        types[_EXTRA] = dict[str, Any]
+        types[_EXTRA] = _extra_type(kind)
     return types
+
+
+def _extra_type(kind: Any) -> Any:
+    """Return the type of the undeclared values, which a model may annotate."""
+    for base in kind.__mro__:
+        if not _is_pydantics(base) and (hint := get_annotations(base).get(_EXTRA)):
+            holder = type("Holder", (), {"__annotations__": {_EXTRA: hint}})
+            return get_type_hints(holder, vars(sys.modules[base.__module__]))[_EXTRA]
+    return dict[str, Any]
 
 
 def _stored_type(kind: Any, field: Any) -> Any:
@@ -77,9 +98,17 @@ def _stored_type(kind: Any, field: Any) -> Any:
     annotation = field.annotation
     if kind.model_config.get("use_enum_values"):
         annotation = _with_enum_values(annotation)
-    if field.default is None and annotation is not Any:  # defaults are not validated
-        return Optional[annotation]  # noqa: UP045 - not every annotation has `|`
+    default = type(field.default)  # it is not validated, as in `name: str = None`
+    if (default is NoneType and annotation is not Any) or _is_other_class(default, annotation):
+        return Union[annotation, default]  # noqa: UP007 - not every annotation has `|`
     return annotation
+
+
+def _is_other_class(default: type, annotation: Any) -> bool:
+    """Return True for a number or a text in place of an object, as in `price: Decimal = 0`."""
+    objects = (Decimal, PurePath, Enum, date, timedelta)
+    is_object = isinstance(annotation, type) and issubclass(annotation, objects)
+    return is_object and default in (int, float, str)
 
 
 def _with_enum_values(kind: Any) -> Any:

@@ -10,6 +10,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path, PurePosixPath
+from types import GenericAlias
 from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypeVar
 from uuid import UUID
 
@@ -17,7 +18,10 @@ import pydantic as p
 import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
+from quorum.objects.conversion import Form
 from quorum.objects.replicated_object import Replicated
+from quorum.objects.schema import Schema
+from quorum.objects.translation import Translator
 from tests.quorum.objects.test_application_types import apply, call, keeper, restored
 
 T = TypeVar("T")
@@ -115,6 +119,7 @@ FIELDS = [
     (list, [[1, "a"]]),
     (dict, [{"a": {"b": 1}}]),
     (object, [1]),
+    (None, [None]),
     (Any, [{"a": [1]}]),
     (Options, [{"day": "2026-01-01"}]),
     (Options | Cat, [{"day": "2026-01-01"}, {"kind": "cat"}]),
@@ -192,10 +197,40 @@ def test_a_model_arrives_in_each_configuration(config):
         def title(self) -> str:
             return self.name.title()
 
-    assert_arrives(Order(name="a", colour="red", sizes={"large": [3, None]}, only=Colour.RED))
+    given = {"name": "a", "colour": "red", "sizes": {"large": [3, None]}, "only": Colour.RED}
+    assert_arrives(Order.model_validate(given))
 
 
-def test_a_default_of_none_arrives_although_the_annotation_lacks_it():
+def test_a_default_arrives_although_it_does_not_match_the_annotation():
     """Pydantic does not validate defaults, and many models rely on that."""
-    request = p.create_model("Request", name=(str, None), day=(date, None), cat=(Cat, None))
+    request = p.create_model(
+        "Request",
+        name=(str, None),
+        day=(date, None),
+        cat=(Cat, None),
+        price=(Decimal, 0),
+        path=(Path, "a"),
+        size=(Size, "large"),
+    )
     assert_arrives(request())
+    assert_arrives(request(name="a", price="1.5", path="b", size="large"))
+
+
+def test_extra_values_arrive_with_their_annotated_type():
+    """Without the annotation they must be plain."""
+
+    class Holidays(p.BaseModel, extra="allow"):
+        __pydantic_extra__: dict[str, date]
+
+    assert_arrives(Holidays.model_validate({"new year": "2026-01-01"}))
+
+
+def test_a_wrapped_member_of_a_union_can_gain_a_field():
+    """The older release reads it while that field has its default."""
+    old = p.create_model("Job", name=(str, ...))
+    new = p.create_model("Job", name=(str, ...), size=(int, 0))
+    older, newer = (GenericAlias(Sequence, job) for job in (old, new))
+    translator = Translator(Schema.of_type(newer), Schema.of_type(older))
+    for container in (list, tuple):
+        plain = translator.translate(Form(newer).plain(container([new(name="a")])))
+        assert Form(older).typed(plain) == container([old(name="a")])

@@ -48,7 +48,7 @@ class Awaited(CommandMachine):
 class Labelled(Journal):
     """A machine whose `version` means something else."""
 
-    version = "1.0"
+    version = "1.0"  # type: ignore[assignment]
 
 
 class Forgetful:

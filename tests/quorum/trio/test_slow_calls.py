@@ -27,9 +27,9 @@ class Sales(Database):
 
     @command
     def add(self, colour: str | None, cents: float) -> tuple[str, int]:
-        return self.db.execute(
-            "INSERT INTO sales VALUES (?, ?) RETURNING *", (colour, cents)
-        ).fetchall()[0]
+        insert = "INSERT INTO sales VALUES (?, ?) RETURNING *"
+        rows: list[tuple[str, int]] = self.db.execute(insert, (colour, cents)).fetchall()
+        return rows[0]
 
     @command
     def close_books(self) -> int:

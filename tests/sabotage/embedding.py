@@ -1,0 +1,51 @@
+"""Broken rules for the callers of replicated objects."""
+
+from __future__ import annotations
+
+from quorum.batteries import sizes
+from quorum.objects.commands import Command
+from quorum.trio.remote.channel import Channel
+from quorum.trio.remote.service import Service
+from quorum.trio.session import Session
+from tests.sabotage.rows import Named, broken
+
+TYPES = "tests/quorum/objects/test_application_types.py::"
+SLOW = "tests/quorum/trio/test_slow_calls.py::"
+SIZES = "tests/quorum/batteries/test_sizes.py::"
+
+
+@broken(Named(TYPES + "test_a_result_that_would_arrive_changed_is_an_error"))
+def result_not_checked(patch):
+    """A result is converted as its annotation says, whatever its value."""
+    patch.setattr(Command, "plain_result", lambda self, result: self._result.plain(result))
+
+
+@broken(Named(SIZES + "test_a_value_without_parts_counts_with_its_encoding"))
+def secret_has_no_size(patch):
+    """A secret or a URL counts as a few bytes, however long it is."""
+    patch.setattr(sizes, "_encoded_size", lambda _value: 0)
+
+
+@broken(Named(SLOW + "test_slow_calls_outlast_the_inner_timeouts_and_each_other"))
+def read_ends_with_another_request(patch):
+    """A client closes its connection after one request has failed, and so restarts its reads."""
+    leave = Channel._leave
+
+    def sabotaged(channel, line, why):
+        leave(channel, line, why)
+        line.close(why)
+
+    patch.setattr(Channel, "_leave", sabotaged)
+
+
+@broken(Named(SLOW + "test_a_query_that_blocks_its_server_runs_once"))
+def slow_answer_forgotten(patch):
+    """A server runs a query again whose client has given up the connection."""
+    patch.setattr(Service, "_keep_answer", lambda *_: None)
+
+
+@broken(Named("tests/quorum/trio/test_fairness.py::test_first_callers_take_turns"))
+def waiting_caller_overtaken(patch):
+    """A new caller takes the place in the window for which another one was woken."""
+    free = vars(Session)["_free"].fget
+    patch.setattr(Session, "_free", property(lambda session: free(session) + session._admitted))
