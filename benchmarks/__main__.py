@@ -23,7 +23,7 @@ BENCHMARKS = {
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
     "consul": "the registry beside Consul, through its HTTP API and DNS",
-    "balancer": "the load balancer: its cost in httpx, and its latency beside round robin",
+    "balancer": "the load balancer: its cost in httpx; latency and failures beside round robin",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
     "report": "all tables of docs/performance.md, measured again",

@@ -1,10 +1,12 @@
-"""The load balancer: its cost beside a direct request, and its latency beside round robin.
+"""The load balancer: its cost beside a direct request; latency and failures beside round robin.
 
     python -m benchmarks balancer [--quick] [--json]
 
 Five providers run in another process. For the cost they answer at once, and the CPU time of this
 process is counted. For the latency four of them take 10 ms and one takes 100 ms. It is
 measured with one caller and with eight, who also wait for each other in this process's event loop.
+
+The failures are counted in a simulation; see `benchmarks.balancer_simulation`.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from contextlib import suppress
 
 import httpx
 
+from benchmarks.balancer_simulation import SCENARIOS, simulate
 from benchmarks.show import finish, parser_for
 from catalog import AgentConfig, Service, blocking
 from catalog.balancer import BalancerConfig, Balancers
@@ -126,4 +129,17 @@ def summary(found: dict[str, float]) -> list[dict[str, object]]:
 def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     options = parser_for(__doc__).parse_args(argv)
-    finish("balancer", summary(measure(quick=options.quick)), COLUMNS, options)
+    rows = summary(measure(quick=options.quick))
+    for name in list(SCENARIOS)[: 1 if options.quick else None]:
+        failed = simulate(name)
+        ours, theirs = failed["least_loaded"], failed["plain"]
+        rows.append(
+            {
+                "figure": f"failed of {failed['requests']:,}: {name}",
+                "ours": ours,
+                "beside": "plain round robin",
+                "theirs": theirs,
+                "ratio": ours / theirs if theirs else None,
+            }
+        )
+    finish("balancer", rows, COLUMNS, options)

@@ -3,10 +3,11 @@
     http = httpx.Client(transport=catalog.balancer.httpx.Transport(Balancers()))
     http.get("http://web/")
 
-    pool        the rules: choice, ejection and retries; sans-IO
+    pool        the rules: choice and retries; sans-IO
+    outliers    the rules of ejection; sans-IO
     balancer    one service's pool for threads, trio and asyncio
     discovery   keeps the balancers up to date from the registry
-    httpx, requests, aiohttp    adapters; each imports its library
+    httpx, httpx2, requests, aiohttp    adapters; each imports its library
     asgi        registers an ASGI application while it runs
 
 See docs/calling.md.
@@ -15,6 +16,7 @@ See docs/calling.md.
 from catalog.balancer.asgi import Registered
 from catalog.balancer.balancer import Balancer, Pick
 from catalog.balancer.discovery import Balancers
+from catalog.balancer.outliers import Failure
 from catalog.balancer.pool import BalancerConfig, Endpoint, EndpointStatistics, NoInstance, Pool
 
 __all__ = [
@@ -23,6 +25,7 @@ __all__ = [
     "Balancers",
     "Endpoint",
     "EndpointStatistics",
+    "Failure",
     "NoInstance",
     "Pick",
     "Pool",

@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
-from typing import Final
+import asyncio
+from functools import partial
+from typing import Any, Final
 
 import aiohttp
+from aiohttp.connector import Connection
 
-from catalog.balancer.balancer import Pick
+from catalog.balancer.balancer import Balancer
+from catalog.balancer.connection import EventLoop
 from catalog.balancer.discovery import Balancers
-from catalog.balancer.http_rules import UNAVAILABLE, is_idempotent, pick_for
+from catalog.balancer.http_rules import IDEMPOTENT, Connections, Exchange, is_environment_proxy
 from catalog.balancer.pool import NoInstance
 
 NOT_SENT: Final = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
-FAILURES: Final = (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError)
+FAILURES: Final = (
+    aiohttp.ClientConnectionError,
+    aiohttp.ClientPayloadError,
+    aiohttp.ClientResponseError,  # the answer is not HTTP
+)
+REPEATED_BY_SESSION: Final = (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError)
+"""After these errors a session repeats an idempotent request, and thereby all its attempts."""
 
 
 class Middleware:
@@ -25,53 +35,96 @@ class Middleware:
 
     def __init__(self, balancers: Balancers) -> None:
         self._balancers = balancers
+        self._connections = Connections(_Transports, _Transports.close)
 
     async def __call__(
         self, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
         """See aiohttp's client middlewares."""
-        url = request.url
         try:
-            balancer = self._balancers.for_host(url.raw_host or "")
+            balancer = self._balancers.for_host(request.url.raw_host or "")
             if balancer is None:
                 return await handler(request)
-            pick = pick_for(balancer, request.headers)
-            request.proxy = None
-            if url.scheme in ("https", "wss"):
-                request.server_hostname = request.server_hostname or url.raw_host
-            while True:
-                async with pick as instance:
-                    request.url = url.with_host(instance.host).with_port(instance.port)
-                    response = await _attempt(pick, request, handler)
-                if response is not None:
-                    return response
+            return await self._send(balancer, request, handler)
         except NoInstance as error:
             raise aiohttp.ClientConnectionError(str(error)) from error
-        finally:
-            request.url = url  # an outer middleware may send the request again
+
+    async def _send(
+        self, balancer: Balancer, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
+    ) -> aiohttp.ClientResponse:
+        url, host, send = request.url, request.host, request.send
+        in_memory = isinstance(request.body, bytes | aiohttp.BytesPayload)
+        exchange = Exchange(balancer, request.method, request.headers, in_memory=in_memory)
+        if request.proxy is not None and is_environment_proxy(str(request.proxy)):
+            request.proxy = None
+        # It is the name for TLS, and keeps the connections of each service apart.
+        request.server_hostname = request.server_hostname or host
+        try:
+            while True:
+                async with exchange as instance:
+                    transports = self._connections.of(balancer, instance.address, host)
+                    request.url = url.with_host(instance.host).with_port(instance.port)
+                    vars(request)["send"] = partial(transports.note_and_send, send)
+                    response = await _attempt(exchange, request, handler)
+                if response is not None:
+                    return response
+        finally:  # an outer middleware may send the request again
+            request.url = url
+            vars(request).pop("send", None)
+
+
+class _Transports:
+    """The connections that the sessions have made to one instance."""
+
+    def __init__(self) -> None:
+        self._loops: dict[asyncio.Transport, EventLoop] = {}
+
+    async def note_and_send(self, send: Any, connection: Connection) -> Any:
+        """Stand in for `ClientRequest.send`, which alone sees the connection of each request."""
+        transport = connection.transport
+        if transport is not None and transport not in self._loops:
+            known = list(self._loops.items())
+            self._loops = {one: loop for one, loop in known if not one.is_closing()}
+            self._loops[transport] = EventLoop()
+        return await send(connection)
+
+    def close(self) -> None:
+        for transport, loop in self._loops.items():
+            loop.call_soon(transport.close)
 
 
 async def _attempt(
-    pick: Pick, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
+    exchange: Exchange, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse | None:
     """Return the response, or `None` if another instance is to be tried."""
-    in_memory = isinstance(request.body, bytes | aiohttp.BytesPayload)
-    repeatable = in_memory and is_idempotent(request.method, request.headers)
     try:
         response = await handler(request)
         await _receive_if_short(response)
     except FAILURES as error:
-        if pick.retry(error, safe=repeatable or isinstance(error, NOT_SENT)):
+        sent = not isinstance(error, NOT_SENT)
+        if exchange.retry_error(error, sent=sent):
             return None
-        error.add_note(pick.explain())
+        if sent and request.method in IDEMPOTENT and isinstance(error, REPEATED_BY_SESSION):
+            raise aiohttp.ClientConnectionError(exchange.explain()) from error
+        error.add_note(exchange.explain())
         raise
-    except Exception:
-        pick.abandon()
+    except TimeoutError as error:  # the `total` time is over, so there is none for a retry
+        exchange.end(error)
         raise
-    if response.status in UNAVAILABLE and pick.retry(f"status {response.status}", safe=repeatable):
+    if exchange.retry_status(response.status):
         response.release()
         return None
+    if response.connection is None or response.status == 101:
+        exchange.end()
+    else:
+        response.connection.add_callback(partial(_end_with_body, exchange, response.content))
     return response
+
+
+def _end_with_body(exchange: Exchange, body: aiohttp.StreamReader) -> None:
+    error = body.exception()
+    closed_by_caller = type(error) is aiohttp.ClientConnectionError
+    exchange.end(None if closed_by_caller else error)
 
 
 async def _receive_if_short(response: aiohttp.ClientResponse) -> None:

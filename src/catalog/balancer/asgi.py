@@ -1,27 +1,31 @@
 """Registers an ASGI application while it runs: `app = Registered(app, Service("web", port=80))`.
 
 ASGI tells an application about the shutdown only after the server has closed its port. Consumers
-must stop calling before that, so this module takes over SIGTERM from the server, leaves the
-registry, and then passes the signal on.
+must stop calling before that, so this module takes over SIGTERM from the server. It leaves the
+registry, ends each connection with its next response, stops accepting connections, and then passes
+the signal on. A server closes the connections that seem idle, so none may be about to be used.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import signal
 import threading
 from collections.abc import Awaitable, Callable, MutableMapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import count
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
+import sniffio
 import trio
 from attrs import evolve
 
 import catalog
-from catalog.balancer.connection import AgentAccess, Background
+from catalog.balancer.connection import AgentAccess, Background, EventLoop
 from catalog.features.local import LocalService
 
 log = logging.getLogger("catalog")
@@ -35,6 +39,10 @@ TTL_SECONDS: Final = 10.0
 REMOVE_SECONDS: Final = 60.0
 """An instance without heartbeats becomes critical after the first time, and is removed after the
 second one."""
+SETTLE_SECONDS: Final = 0.5
+"""The time in which the connections that were accepted last deliver their requests."""
+OVERLAP_SECONDS: Final = 5.0
+"""The time for which the registration with an old token stays beside that with the new one."""
 PORT_POLL_SECONDS: Final = 0.05
 PORT_POLLS_SILENT: Final = 100
 """After this many attempts a closed port is logged: its number is probably wrong."""
@@ -49,14 +57,15 @@ class Registered:
 
     Args:
         app: the application.
-        service: its name and port. The default ID is `NAME-PORT`. Without checks it gets a TTL
-            check; all TTL checks get heartbeats.
+        service: its name and port. The default ID is `NAME-PORT`, or `NAME-ADDRESS-PORT` if it has
+            an address. Without checks it gets a TTL check. All TTL checks get heartbeats as long
+            as the application's event loop runs.
         agent: `host:port` of this machine's agent. This and the next two arguments have the same
             defaults as those of `Balancers`.
         trust: the certificates for TLS to the agent.
         token: an access token.
         drain: the seconds after SIGTERM and the deregistration for which the server still accepts
-            requests, until all consumers have noticed. A second SIGTERM ends this time.
+            requests, until all consumers have noticed. SIGINT ends this time.
 
     Raises:
         ValueError: the service has no port.
@@ -76,7 +85,8 @@ class Registered:
         if not service.port:
             raise ValueError(f"service {service.name!r} needs the port at which the server listens")
         if service.id == service.name:
-            service = evolve(service, id=f"{service.name}-{service.port}")
+            parts = (service.name, service.address, str(service.port))
+            service = evolve(service, id="-".join(filter(None, parts)))
         if not service.checks:
             check = catalog.TtlCheck(
                 TTL_SECONDS, status=catalog.Status.PASSING, deregister_critical_after=REMOVE_SECONDS
@@ -87,6 +97,7 @@ class Registered:
         self._access = AgentAccess(agent, trust, token)
         self._drain = drain
         self._expects_lifespan = True
+        self._registration: _Registration | None = None
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
@@ -97,8 +108,20 @@ class Registered:
                 self.service.name,
             )
         self._expects_lifespan = False
-        run = self._run_lifespan if scope["type"] == "lifespan" else self.app
-        await run(scope, receive, send)
+        if scope["type"] == "lifespan":
+            await self._run_lifespan(scope, receive, send)
+        elif scope["type"] == "http" and scope.get("http_version") == "1.1":
+            await self.app(scope, receive, partial(self._send_response, send))
+        else:
+            await self.app(scope, receive, send)
+
+    async def _send_response(self, send: Send, message: Message) -> None:
+        """After SIGTERM, tell each client not to use its connection again."""
+        is_leaving = self._registration is not None and self._registration.is_leaving
+        if is_leaving and message["type"] == "http.response.start":
+            kept = [one for one in message.get("headers", ()) if one[0].lower() != b"connection"]
+            message = {**message, "headers": [*kept, (b"connection", b"close")]}
+        await send(message)
 
     async def _run_lifespan(self, scope: Message, receive: Receive, send: Send) -> None:
         registration: _Registration | None = None
@@ -119,6 +142,7 @@ class Registered:
             answered = True
             if message["type"] == "lifespan.startup.complete":
                 registration = _Registration(self.service, self._access, self._drain)
+                self._registration = registration
             await send(message)
 
         try:
@@ -143,6 +167,10 @@ class _Registration:
 
     def __init__(self, service: catalog.Service, access: AgentAccess, drain: float) -> None:
         self._service, self._access, self._drain = service, access, drain
+        self.is_leaving = False
+        """True after the first SIGTERM."""
+        self._has_left = False
+        self._loop, self._listeners = EventLoop(), _Listeners(service.port)
         self._serving = trio.CancelScope()
         self._background = Background(f"catalog registration of {service.name}", self._run)
         self._server_handler = signal.getsignal(signal.SIGTERM)
@@ -153,11 +181,17 @@ class _Registration:
     def stop(self) -> None:
         """Deregister, if that has not happened yet."""
         self._background.stop()
+        self._listeners.stop_watching()
         self._give_back_sigterm()
 
     def _on_sigterm(self, _number: int, _frame: FrameType | None) -> None:
-        self._give_back_sigterm()
-        self._background.call_soon(self._serving.cancel)
+        """Begin to leave. A worker may get the signal twice: with its group, and from its master."""
+        if self._has_left:
+            self._give_back_sigterm()
+            signal.raise_signal(signal.SIGTERM)
+        elif not self.is_leaving:
+            self.is_leaving = True
+            self._background.call_soon(self._serving.cancel)
 
     def _give_back_sigterm(self) -> None:
         if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
@@ -165,14 +199,18 @@ class _Registration:
 
     async def _run(self) -> None:
         with self._serving:
-            await self._access.keep_connected(self._hold, lambda _: None)
+            await self._access.keep_connected(self._hold, lambda _: None, overlap=OVERLAP_SECONDS)
         await trio.sleep(self._drain)
+        self._loop.call_soon(self._listeners.close)
+        await trio.sleep(SETTLE_SECONDS)
+        self._has_left = True
         os.kill(os.getpid(), signal.SIGTERM)
 
     async def _hold(self, client: catalog.Catalog) -> None:
         service = self._service
         node = (await client.info())["address"].rpartition(":")[0].strip("[]")
         await _wait_listening(service.address or node, service.port)
+        await self._wait_for_application()
         ttls = [check.ttl for check in service.checks if isinstance(check, catalog.TtlCheck)]
         async with client.registered(service):
             while True:  # after `NotRegistered` the caller starts again
@@ -182,6 +220,56 @@ class _Registration:
                     elif await client.ask(LocalService(service.id)) is None:
                         raise catalog.NotRegistered(f"the agent has removed {service.id!r}")
                 await trio.sleep(min(ttls, default=TTL_SECONDS) / 3)
+                await self._wait_for_application()
+
+    async def _wait_for_application(self) -> None:
+        """Wait until the application's event loop has run a callback; a frozen one never does."""
+        answered, own_loop = trio.Event(), EventLoop()
+        self._loop.call_soon(partial(own_loop.call_soon, answered.set))
+        await answered.wait()
+
+
+class _Listeners:
+    """The asyncio servers that listen at a port in this process.
+
+    Workers share their listening socket, so one that leaves gets new connections until it closes
+    its copy. ASGI has no way to do that. But servers open their port only after the startup, so
+    this class sees it by wrapping `create_server` of the running loop.
+    """
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        self._servers: list[asyncio.Server] = []
+        self._patch = ExitStack()
+        if sniffio.current_async_library() == "asyncio":
+            loop = asyncio.get_running_loop()
+            with suppress(AttributeError):  # a loop that is written in C may refuse it
+                self._watch(loop)
+
+    def _watch(self, loop: Any) -> None:
+        original = loop.create_server
+
+        async def create_server(*arguments: Any, **options: Any) -> Any:
+            server = await original(*arguments, **options)
+            if any(one.getsockname()[1:2] == (self._port,) for one in server.sockets):
+                self._servers.append(server)
+            return server
+
+        loop.create_server = create_server
+        self._patch.callback(setattr, loop, "create_server", original)
+
+    def stop_watching(self) -> None:
+        self._patch.close()
+
+    def close(self) -> None:
+        """Stop accepting connections; call it in the loop."""
+        for server in self._servers:
+            loop = server.get_loop()
+            # asyncio drops a connection that it has accepted in the step in which its server closes.
+            for one in server.sockets or ():
+                with suppress(NotImplementedError):
+                    loop.remove_reader(one.fileno())
+            loop.call_soon(server.close)
 
 
 async def _wait_listening(host: str, port: int) -> None:

@@ -1,18 +1,24 @@
 """The load balancer of one service, for threads, trio and asyncio."""
 
+# ruff: noqa: SLF001 - `Balancer` and `Pick` are one unit
+
 from __future__ import annotations
 
 import asyncio
 import threading
 import time
-from collections.abc import Iterable
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from random import Random
 from types import TracebackType
-from typing import Final
+from typing import Final, Protocol
+from weakref import WeakSet
 
 import sniffio
 import trio
 
+from catalog.balancer.outliers import Failure
 from catalog.balancer.pool import (
     Attempt,
     BalancerConfig,
@@ -26,6 +32,13 @@ POLL_SECONDS: Final = 0.01
 """The pause of a request that waits for the first instance. Polling suits every event loop."""
 
 
+class Connected(Protocol):
+    """Keeps connections to instances, as an adapter does."""
+
+    def disconnect(self, balancer: Balancer, address: str) -> None:
+        """Close those to an instance that has left and is idle. Any thread calls it, with a lock."""
+
+
 class Balancer:
     """Chooses among the instances of one service; any thread may use it.
 
@@ -33,20 +46,36 @@ class Balancer:
     instances from `update`.
     """
 
-    def __init__(self, service: str, config: BalancerConfig | None = None) -> None:
+    def __init__(
+        self, service: str, config: BalancerConfig | None = None, *, datacenter: str = ""
+    ) -> None:
         self.service = service
+        self.datacenter = datacenter
+        """The only data centre whose instances it is to get; empty: the nearest that has some."""
         self.config = config or BalancerConfig()
+        self.endpoints: tuple[Endpoint, ...] = ()
+        """The instances of the last `update`."""
         self.outage = "the registry has not answered yet"
         """Why the instances may be out of date, for errors; empty while they are current."""
         self._pool = Pool(service, self.config, Random())
         self._lock = threading.Lock()
+        self._ended: deque[tuple[Attempt, float, str | None, Failure]] = deque()
+        """Ends of attempts that wait for the lock. The garbage collector may end an attempt in a
+        thread that holds the lock already."""
+        self._addresses: set[str] = set()
+        self._in_flight: Counter[str] = Counter()
+        """The attempts by address."""
+        self._connected: WeakSet[Connected] = WeakSet()
 
     def update(self, endpoints: Iterable[Endpoint]) -> None:
         """Replace the instances."""
         endpoints = tuple(endpoints)
-        with self._lock:
-            self._pool.update(endpoints)
-            self.outage = ""
+        with self._locked() as pool:
+            pool.update(endpoints)
+            self.endpoints, self.outage = endpoints, ""
+            before, self._addresses = self._addresses, pool.addresses()
+            for address in before - self._addresses:
+                self._disconnect_if_gone(address)
 
     def pick(self, key: str | bytes | None = None) -> Pick:
         """Choose an instance for the block of a `with` or an `async with` statement.
@@ -54,7 +83,7 @@ class Balancer:
             with balancer.pick() as instance:
                 call(instance.host, instance.port)
 
-        An exception that leaves the block ejects the instance, so catch those that are the
+        An exception that leaves the block counts against the instance, so catch those that are the
         request's own fault inside it. `Pick.retry` repeats a request on another instance.
 
         Args:
@@ -68,8 +97,43 @@ class Balancer:
 
     def statistics(self) -> tuple[EndpointStatistics, ...]:
         """Return the instances with their requests, failures and latencies."""
+        with self._locked() as pool:
+            return pool.statistics()
+
+    def add_connected(self, connected: Connected) -> None:
+        """Tell an adapter from now on when to close its connections; it is referenced weakly."""
         with self._lock:
-            return self._pool.statistics()
+            self._connected.add(connected)
+
+    @contextmanager
+    def _locked(self) -> Iterator[Pool]:
+        with self._lock:
+            self._record_ends()
+            yield self._pool
+            self._record_ends()
+
+    def _end(self, attempt: Attempt, failure: str | None, kind: Failure) -> None:
+        self._ended.append((attempt, time.monotonic(), failure, kind))
+        if self._lock.acquire(blocking=False):  # otherwise its holder or the next one records it
+            try:
+                self._record_ends()
+            finally:
+                self._lock.release()
+
+    def _record_ends(self) -> None:
+        while self._ended:
+            attempt, now, failure, kind = self._ended.popleft()
+            self._pool.finish(attempt, now=now, failure=failure, kind=kind)
+            address = attempt.endpoint.address
+            self._in_flight[address] -= 1
+            if not self._in_flight[address]:
+                del self._in_flight[address]
+                self._disconnect_if_gone(address)
+
+    def _disconnect_if_gone(self, address: str) -> None:
+        if address not in self._addresses and address not in self._in_flight:
+            for one in self._connected:
+                one.disconnect(self, address)
 
 
 class Pick:
@@ -89,7 +153,6 @@ class Pick:
 
     def __init__(self, balancer: Balancer, key: str | bytes | None) -> None:
         self._balancer = balancer
-        self._pool, self._lock = balancer._pool, balancer._lock  # noqa: SLF001 - they are one unit
         self._key = key
         self._deadline = time.monotonic() + balancer.config.wait
         self._earlier: list[Attempt] = []
@@ -118,7 +181,7 @@ class Pick:
         if error is None:
             self._finish("")
             return
-        self._finish(_describe(error) if isinstance(error, Exception) else None)
+        self._finish(describe(error) if isinstance(error, Exception) else None)
         self._present, self._next = self._next, None
         self._finish(None)  # the retry will not take place
 
@@ -131,20 +194,25 @@ class Pick:
         self.__exit__(kind, error, traceback)
 
     def retry(self, failure: Exception | str, *, safe: bool) -> bool:
-        """Eject the present instance, and return whether the request may be repeated.
+        """Record a failure of the present attempt; return whether the request may be repeated.
 
         If the result is true, leave the block and enter it again, which gives another instance.
 
         Args:
-            failure: what went wrong.
+            failure: an exception if the instance gave no answer, or a text about an answer that
+                reports its failure, such as `status 503`.
             safe: true if the request was not sent, or is idempotent.
 
         """
-        self._finish(failure if isinstance(failure, str) else _describe(failure))
+        if isinstance(failure, str):
+            self._finish(failure, Failure.SERVER_ERROR)
+        else:
+            self._finish(describe(failure))
         chosen: Attempt | str = "it may have been carried out"
         if safe:
-            with self._lock:
-                chosen = self._pool.retry(self._earlier, now=time.monotonic(), key=self._key)
+            with self._balancer._locked() as pool:
+                chosen = pool.retry(self._earlier, now=time.monotonic(), key=self._key)
+                self._count(chosen)
         if isinstance(chosen, str):
             self._last_reason = chosen
             return False
@@ -158,10 +226,10 @@ class Pick:
     def explain(self) -> str:
         """Return a sentence about the failure, with the service and each of its instances."""
         service, outage = self._balancer.service, self._balancer.outage
-        with self._lock:
-            reasons = self._pool.explain()
-            if outage:
-                reasons = f"{reasons}; {outage}" if self._pool.statistics() else outage
+        with self._balancer._locked() as pool:
+            reasons = pool.explain()
+        if outage:
+            reasons = f"{reasons}; {outage}" if self._balancer.endpoints else outage
         if not self._earlier:
             return f"service {service!r} has no usable instance, so nothing was sent: {reasons}"
         return (
@@ -173,19 +241,24 @@ class Pick:
         now = time.monotonic()
         self._present, self._next = self._next, None
         if self._present is None:
-            with self._lock:
-                self._present = self._pool.start(now=now, key=self._key)
+            with self._balancer._locked() as pool:
+                self._present = pool.start(now=now, key=self._key)
+                self._count(self._present)
         if self._present is None and now >= self._deadline:
             raise NoInstance(self.explain())
         return None if self._present is None else self._present.endpoint
 
-    def _finish(self, failure: str | None) -> None:
+    def _count(self, attempt: Attempt | str | None) -> None:
+        if isinstance(attempt, Attempt):
+            self._balancer._in_flight[attempt.endpoint.address] += 1
+
+    def _finish(self, failure: str | None, kind: Failure = Failure.NO_ANSWER) -> None:
         if (attempt := self._present) is not None:
             self._present = None
             self._earlier.append(attempt)
-            with self._lock:
-                self._pool.finish(attempt, now=time.monotonic(), failure=failure)
+            self._balancer._end(attempt, failure, kind)
 
 
-def _describe(error: BaseException) -> str:
+def describe(error: BaseException) -> str:
+    """Return the class and the text of an error, for the explanation of a failure."""
     return f"{type(error).__name__}: {error}"[:200].removesuffix(": ")

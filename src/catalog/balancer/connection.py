@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Final
 
+import sniffio
 import trio
-from attrs import field, frozen
 
 import catalog
 from catalog.config import DEFAULT_AGENT
@@ -28,24 +30,18 @@ RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
 STOP_SECONDS: Final = 5.0
 """The time for which `Background.stop` waits for its thread."""
+TOKEN_POLL_SECONDS: Final = 1.0
+"""The time between two reads of the token file."""
 TLS_VARIABLES: Final = ("CATALOG_TLS_CA", "CATALOG_TLS_CERT", "CATALOG_TLS_KEY")
+
+_tasks: set[asyncio.Task[None]] = set()
+"""The tasks of `EventLoop.start_soon`, to which asyncio has only weak references."""
 
 
 def _agent(address: str | None) -> str:
     address = address or os.environ.get("CATALOG_AGENT") or DEFAULT_AGENT
     parse_address(address)
     return address
-
-
-def _token(token: str | None) -> str:
-    if token is not None:
-        return token
-    if not (path := os.environ.get("CATALOG_TOKEN_FILE")):
-        return os.environ.get("CATALOG_TOKEN", "")
-    try:
-        return Path(path).read_text(encoding="utf-8").strip()
-    except OSError as error:
-        raise catalog.ConfigError(f"$CATALOG_TOKEN_FILE cannot be read: {error}") from error
 
 
 def _trust(trust: catalog.Trust | None) -> catalog.Trust | None:
@@ -58,24 +54,58 @@ def _trust(trust: catalog.Trust | None) -> catalog.Trust | None:
     return catalog.Trust(authority, certificate, key)
 
 
-@frozen
 class AgentAccess:
     """The arguments for `catalog.connect`, with the variables of the command line as defaults."""
 
-    address: str = field(converter=_agent)
-    trust: catalog.Trust | None = field(converter=_trust)
-    token: str = field(converter=_token, repr=False)
+    def __init__(self, address: str | None, trust: catalog.Trust | None, token: str | None) -> None:
+        self.address, self.trust = _agent(address), _trust(trust)
+        self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
+        self.token = os.environ.get("CATALOG_TOKEN", "") if token is None else token
+        if self._token_file:
+            try:
+                self.token = self._read_token()
+            except (OSError, ValueError) as error:
+                raise catalog.ConfigError(f"$CATALOG_TOKEN_FILE cannot be read: {error}") from error
 
     async def keep_connected(
-        self, work: Callable[[catalog.Catalog], Awaitable[None]], report: Callable[[str], None]
+        self,
+        work: Callable[[catalog.Catalog], Awaitable[None]],
+        report: Callable[[str], None],
+        *,
+        overlap: float = 0.0,
     ) -> None:
-        """Run the work with a client until it returns; report each error, and start again."""
+        """Run the work with a client until cancelled; start it again after each error.
+
+        It is also started again when the token file changes. The work with the old token then goes
+        on for `overlap` seconds.
+        """
 
         async def connected() -> None:
-            async with catalog.connect(self.address, trust=self.trust, token=self.token) as client:
+            token = self._current_token()
+            async with catalog.connect(self.address, trust=self.trust, token=token) as client:
                 await work(client)
 
-        await keep_trying(connected, report)
+        async def run(scope: trio.CancelScope) -> None:
+            with scope:
+                await keep_trying(connected, report)
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                token, scope = self._current_token(), trio.CancelScope()
+                nursery.start_soon(run, scope)
+                while token == self._current_token():
+                    await trio.sleep(TOKEN_POLL_SECONDS if self._token_file else inf)
+                scope.deadline = trio.current_time() + overlap
+
+    def _current_token(self) -> str:
+        """Return the token. A file that is missing or empty is being replaced, and is ignored."""
+        if self._token_file:
+            with suppress(OSError, ValueError):
+                self.token = self._read_token() or self.token
+        return self.token
+
+    def _read_token(self) -> str:
+        return Path(self._token_file).read_text(encoding="utf-8").strip()
 
 
 async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str], None]) -> None:
@@ -92,6 +122,35 @@ async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str
             report(last := str(error))
         await trio.sleep(pause)
     return None
+
+
+class EventLoop:
+    """The running event loop of asyncio or trio, for use by other threads."""
+
+    def __init__(self) -> None:
+        is_trio = sniffio.current_async_library() == "trio"
+        self._loop = trio.lowlevel.current_trio_token() if is_trio else asyncio.get_running_loop()
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function in the loop, unless that has ended."""
+        with suppress(RuntimeError):
+            if isinstance(self._loop, trio.lowlevel.TrioToken):
+                self._loop.run_sync_soon(function)
+            else:
+                self._loop.call_soon_threadsafe(function)
+
+    def start_soon(self, function: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Start a task in the loop, unless that has ended. It must raise no exception."""
+
+        def start() -> None:
+            if isinstance(self._loop, trio.lowlevel.TrioToken):
+                with suppress(RuntimeError):
+                    trio.lowlevel.spawn_system_task(function)
+            else:
+                _tasks.add(task := self._loop.create_task(function()))
+                task.add_done_callback(_tasks.discard)
+
+        self.call_soon(start)
 
 
 class Background:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
@@ -11,7 +12,7 @@ from math import isfinite
 from typing import Final, Self, TypeAlias
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field, frozen
 
 import catalog
 from catalog.balancer.balancer import Balancer
@@ -31,10 +32,28 @@ OUTAGE_SECONDS: Final = 15.0
 """Instances that were last known to be current longer ago than this count as out of date."""
 OUTAGE_POLL_SECONDS: Final = 2.0
 """The time between two looks at the age of the instances."""
-DOMAIN: Final = ".service.consul"
+CACHE_AFTER_SECONDS: Final = 0.5
+"""The time for which a new subscription waits for the servers before it takes the agent's copy."""
+CACHE_SECONDS: Final = 60.0
+"""The time between two lookups that make the agent keep a copy of the service."""
+DNS_NAME: Final = re.compile(
+    r"(?:_(?P<srv_name>[^.]+)\._(?:tcp|udp|(?P<srv_tag>[^.]+))|(?:(?P<tag>.+)\.)?(?P<name>[^.]+))"
+    r"\.service(?:\.default\.(?:ns|ap))*"
+    r"(?:\.(?!(?:node|query|addr)\.)(?P<datacenter>[^.]+)(?:\.dc)?)?\.consul\.?"
+)
+"""The names under which the agent's DNS server finds services, in lower case."""
 
 Follow: TypeAlias = Callable[[catalog.Catalog, Balancer], Awaitable[None]]
 """Calls `update` of a balancer whenever its instances change, until it is cancelled."""
+
+
+@frozen
+class _Target:
+    """The meaning of a name; empty texts mean any tag, and the nearest data centre."""
+
+    service: str
+    tag: str = ""
+    datacenter: str = ""
 
 
 class Balancers:
@@ -50,7 +69,7 @@ class Balancers:
             `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
         token: an access token; by default that in `$CATALOG_TOKEN_FILE`, else `$CATALOG_TOKEN`.
         config: the settings of all balancers.
-        services: other settings for single services, by name.
+        services: other settings for single services, by name in any case.
         follow: for a custom registry, an async function `(client, balancer)` that runs in that
             thread and calls `balancer.update` with each new list. It is started again after errors.
 
@@ -70,30 +89,48 @@ class Balancers:
         follow: Follow | None = None,
     ) -> None:
         self._access = AgentAccess(agent, trust, token)
-        self._config, self._configs = config, dict(services or {})
+        self._config = config or BalancerConfig()
+        self._configs = {name.lower(): one for name, one in (services or {}).items()}
         self._follow = follow or follow_service
         self._by_process: dict[int, _Following] = {}
         """After a `fork` the thread is gone, and it may have held any lock."""
 
     def __getitem__(self, service: str) -> Balancer:
         """Return the balancer of a service. Look it up again after a `fork`."""
-        process = os.getpid()
-        following = self._by_process.get(process) or self._by_process.setdefault(
-            process, _Following(self._access, self._follow)
-        )
-        return following.balancers.get(service) or following.add(
-            Balancer(service, self._configs.get(service, self._config))
-        )
+        # The standard registry ignores the case of names; a custom one may not.
+        return self._balancer(_Target(service.lower() if self._follow is follow_service else service))
 
     def for_host(self, host: str) -> Balancer | None:
         """Return the balancer for the host of a URL, or `None` if that is not a service.
 
-        Services are the names without a dot, except `localhost`, and `NAME.service.consul`.
+        Services are the names without a dot, except `localhost`, and the names that the agent's DNS
+        server has for them: `[TAG.]NAME.service[.DATACENTER].consul`.
         """
-        name = host.removesuffix(".")
-        if name.endswith(DOMAIN):
-            return self[name.removesuffix(DOMAIN)]
-        return None if "." in host or ":" in host or host in ("", "localhost") else self[host]
+        host = host.lower()
+        if "." not in host:
+            return None if ":" in host or host in ("", "localhost") else self[host]
+        if not host.endswith((".consul", ".consul.")) or not (found := DNS_NAME.fullmatch(host)):
+            return None
+        name, tag = found["name"] or found["srv_name"], found["tag"] or found["srv_tag"]
+        return self._balancer(_Target(name, tag or "", found["datacenter"] or ""))
+
+    def _balancer(self, target: _Target) -> Balancer:
+        process = os.getpid()
+        following = self._by_process.get(process) or self._by_process.setdefault(
+            process, _Following(self._access, self._follow)
+        )
+        return following.balancers.get(target) or following.add(target, self._make(target))
+
+    def _make(self, target: _Target) -> Balancer:
+        config = self._configs.get(target.service.lower(), self._config)
+        if target.tag:
+            config = evolve(config, tags=(*config.tags, target.tag))
+        balancer = Balancer(target.service, config, datacenter=target.datacenter)
+        for ancestor in list(self._by_process.values()):  # a child begins with its parent's list
+            if (known := ancestor.balancers.get(target)) is not None and known.endpoints:
+                balancer.update(known.endpoints)
+                balancer.outage = "the registry has not answered since the fork"
+        return balancer
 
     def close(self) -> None:
         """End the subscriptions and the thread. A later use starts them again."""
@@ -111,29 +148,28 @@ class _Following:
     """The balancers of one process, and the thread that updates them."""
 
     def __init__(self, access: AgentAccess, follow: Follow) -> None:
-        self.balancers: Mapping[str, Balancer] = {}
+        self.balancers: Mapping[_Target, Balancer] = {}
         """It is replaced and never changed, so readers need no lock."""
         self._access, self._follow = access, follow
         self._lock = threading.Lock()
         self._added = Wakeup()
         self._background: Background | None = None
 
-    def add(self, balancer: Balancer) -> Balancer:
+    def add(self, target: _Target, balancer: Balancer) -> Balancer:
         """Follow the service of a balancer, unless another thread has added one; return that."""
-        service = balancer.service
         with self._lock:
-            if service not in self.balancers:
+            if target not in self.balancers:
                 if len(self.balancers) >= SERVICES_MAX:
                     raise NoInstance(
-                        f"service {service!r} is not followed, because {SERVICES_MAX} others are; "
-                        f"nothing was sent. Check where these names come from"
+                        f"service {target.service!r} is not followed, because {SERVICES_MAX} "
+                        f"others are; nothing was sent. Check where these names come from"
                     )
-                self.balancers = {**self.balancers, service: balancer}
+                self.balancers = {**self.balancers, target: balancer}
                 if self._background is None:
                     connected = partial(self._access.keep_connected, self._run, self._report)
                     self._background = Background("catalog balancers", connected)
                 self._background.call_soon(self._added.wake)
-            return self.balancers[service]
+            return self.balancers[target]
 
     def stop(self) -> None:
         """End the thread."""
@@ -163,9 +199,11 @@ def _report(balancer: Balancer, error: str) -> None:
 
 async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     """Follow a service of the standard registry, in all data centres, until cancelled."""
-    follower = _ServiceFollower(client, balancer)
+    follower = _ServiceFollower(await _client_for(client, balancer.datacenter), balancer)
+    follower.is_remote = follower.client is not client
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follower.subscribe, "")
+        nursery.start_soon(follower.use_agent_copy)
         await follower.answered.wait()  # or a faster, distant data centre would get requests
         while True:
             with suppress(catalog.CatalogError):  # the old map is good enough
@@ -176,13 +214,25 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
             await trio.sleep(MAP_SECONDS)
 
 
+async def _client_for(client: catalog.Catalog, datacenter: str) -> catalog.Catalog:
+    """Return the client for a data centre whose name is in lower case; empty: this one."""
+    if not datacenter or datacenter == (await client.ask(Info())).datacenter.lower():
+        return client
+    for known in await client.ask(Datacenters()):
+        if known.name.lower() == datacenter:
+            return client.at(known.name)
+    raise catalog.Unavailable(f"there is no data centre {datacenter!r}")
+
+
 @define
 class _ServiceFollower:
     client: catalog.Catalog
     balancer: Balancer
+    is_remote: bool = False
+    """True if `client` asks another data centre."""
     answered: trio.Event = field(factory=trio.Event)
     instances: dict[str, tuple[catalog.Instance, ...]] = field(factory=lambda: {"": ()})
-    """By data centre, the nearest first; the empty name is the local one."""
+    """By data centre, the nearest first; the empty name is that of `client`."""
     distances: dict[str, float] = field(factory=dict)
     """Seconds by node, in the local data centre."""
 
@@ -200,6 +250,27 @@ class _ServiceFollower:
                     self.publish()
                 self.answered.set()
 
+    async def use_agent_copy(self) -> None:
+        """Make the agent keep a copy of the service, and use that until a server has answered.
+
+        So a worker that starts during an outage of the servers gets what the others have.
+        """
+        with trio.move_on_after(CACHE_AFTER_SECONDS):
+            await self.answered.wait()
+        while True:
+            with suppress(catalog.CatalogError):  # the subscription reports errors
+                copy = await self.client.lookup(
+                    self.balancer.service,
+                    healthy=False,
+                    consistency=catalog.Consistency.STALE,
+                    max_age=CACHE_SECONDS,
+                )
+                if not self.answered.is_set() and copy.instances:
+                    self.instances[""] = copy.instances
+                    self.publish()
+                    _report(self.balancer, "no server has answered, so this is the agent's copy")
+            await trio.sleep(CACHE_SECONDS if self.answered.is_set() else OUTAGE_POLL_SECONDS)
+
     async def report_outages(self, subscription: catalog.Subscription) -> None:
         """Keep `Balancer.outage` true. A subscription waits for the registry without an error."""
         await self.answered.wait()
@@ -211,7 +282,7 @@ class _ServiceFollower:
                 self.balancer.outage = ""
 
     async def read_datacenters(self, nursery: trio.Nursery) -> None:
-        if not self.balancer.config.other_datacenters:
+        if self.balancer.datacenter or not self.balancer.config.other_datacenters:
             return
         here = (await self.client.ask(Info())).datacenter
         for name in (one.name for one in await self.client.ask(Datacenters()) if one.name != here):
@@ -221,7 +292,7 @@ class _ServiceFollower:
 
     async def read_distances(self) -> None:
         nodes = {one.node.name for one in self.instances[""]}
-        if len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
+        if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
             return
         me = (await self.client.ask(Info())).name
         reply = await self.client.ask(Coordinates(consistency=catalog.Consistency.STALE))
@@ -234,7 +305,9 @@ class _ServiceFollower:
         nearest = min(self.distances.values(), default=0.0)  # for nodes without a coordinate
         self.balancer.update(
             _endpoint(
-                one, priority, 0.0 if priority else self.distances.get(one.node.name, nearest)
+                one,
+                priority + self.is_remote,
+                0.0 if priority else self.distances.get(one.node.name, nearest),
             )
             for priority, instances in enumerate(self.instances.values())
             for one in instances

@@ -2,23 +2,113 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
-from typing import Final
+from collections.abc import Callable, Mapping
+from types import TracebackType
+from typing import Final, Generic, TypeVar
+from urllib.parse import urlsplit
+from urllib.request import getproxies
 
-from catalog.balancer.balancer import Balancer, Pick
+from catalog.balancer.balancer import Balancer, Pick, describe
+from catalog.balancer.outliers import Failure
+
+T = TypeVar("T")
 
 IDEMPOTENT: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 """RFC 9110, section 9.2.2."""
 UNAVAILABLE: Final = frozenset({502, 503, 504})
-"""The statuses that count as a failure of the instance. Any other is its answer to the request."""
+"""The statuses after which another instance may give a better answer."""
 
 
-def pick_for(balancer: Balancer, headers: Mapping[str, str | bytes]) -> Pick:
-    """Begin a request, with the key for consistent hashing if it has one."""
-    name = balancer.config.key_header
-    return balancer.pick(headers.get(name) if name else None)
+class Exchange(Pick):
+    """One HTTP request with its attempts. The last attempt lasts until its body has ended."""
+
+    def __init__(
+        self,
+        balancer: Balancer,
+        method: str,
+        headers: Mapping[str, str | bytes],
+        *,
+        in_memory: bool,
+    ) -> None:
+        """Begin a request; `in_memory` is true if its body can be sent again."""
+        self._status = 0
+        """The status of the response that the caller gets; 0 until there is one."""
+        name = balancer.config.key_header
+        super().__init__(balancer, headers.get(name) if name else None)
+        self._is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
+
+    def retry_error(self, error: Exception, *, sent: bool) -> bool:
+        """Record that the instance gave no answer; return whether to try another one."""
+        return self.retry(error, safe=self._is_repeatable or not sent)
+
+    def retry_status(self, status: int) -> bool:
+        """Return whether to try another instance. If not, call `end` when the body has ended."""
+        if status in UNAVAILABLE and self._is_repeatable:
+            return self.retry(f"status {status}", safe=True)
+        self._status = status
+        return False
+
+    def end(self, error: BaseException | None = None) -> None:
+        """Judge the instance by the status, or by an error in the body. Only one call counts."""
+        if error is not None:
+            self._finish(describe(error))
+        elif self._status < 400:
+            self._finish("")
+        else:
+            kind = Failure.CLIENT_ERROR if self._status < 500 else Failure.SERVER_ERROR
+            self._finish(f"status {self._status}", kind)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if error is not None:
+            self.abandon()  # the adapter has recorded it already if the instance is to blame
+        if error is not None or not self._status:
+            super().__exit__(kind, error, traceback)
+
+    def __del__(self) -> None:
+        if self._status:  # the caller has dropped the response without closing it
+            self.end()
 
 
-def is_idempotent(method: str, headers: Container[str]) -> bool:
-    """Return whether a request may be carried out twice."""
-    return method in IDEMPOTENT or "Idempotency-Key" in headers
+class Connections(Generic[T]):
+    """An adapter's connections by instance. They are closed when the instance has left and is idle.
+
+    Each name has connections of its own, because a TLS connection has proved only one name.
+    """
+
+    def __init__(self, make: Callable[[], T], close: Callable[[T], None]) -> None:
+        """Take the functions that make and close a pool. Any thread may call `close`."""
+        self._make, self._close = make, close
+        self._pools: dict[tuple[Balancer, str], dict[str, T]] = {}
+
+    def of(self, balancer: Balancer, address: str, host: str) -> T:
+        """Return the pool for an instance with an attempt in flight, and the host of a URL."""
+        by_host = self._pools.get((balancer, address))
+        if by_host is None:
+            balancer.add_connected(self)
+            by_host = self._pools.setdefault((balancer, address), {})
+        return by_host[host] if host in by_host else by_host.setdefault(host, self._make())
+
+    def disconnect(self, balancer: Balancer, address: str) -> None:
+        """See `Connected.disconnect`."""
+        for pool in self._pools.pop((balancer, address), {}).values():
+            self._close(pool)
+
+    def take_all(self) -> list[T]:
+        """Forget all pools, and return them for the caller to close."""
+        pools, self._pools = self._pools, {}
+        return [pool for by_host in list(pools.values()) for pool in list(by_host.values())]
+
+
+def is_environment_proxy(proxy: str) -> bool:
+    """Return whether the environment names this proxy, which is then meant for outside hosts."""
+
+    def place(url: str) -> str:
+        return urlsplit(url if "://" in url else f"//{url}").netloc.rpartition("@")[2].lower()
+
+    named = {place(url) for scheme, url in getproxies().items() if scheme != "no"}
+    return not named.isdisjoint({place(proxy), f"{place(proxy)}:80", f"{place(proxy)}:443"})

@@ -3,9 +3,8 @@
 A request goes to an instance that passes four filters:
 
 1. The registry reports it as usable, and it has the wanted tags and metadata.
-2. It is not ejected. An instance is ejected at its first failure. When its time is over it gets one
-   request, the probe: a success ends the ejection, and a failure doubles it. If all instances are
-   ejected, the fault is probably ours or the request's, so all of them are used.
+2. It is not ejected (see `outliers`), or its probe is due. If all instances are ejected, the fault
+   is probably ours or the request's, so all of them are used.
 3. No remaining instance is in a nearer data centre.
 4. It is about as near as the nearest remaining instance.
 
@@ -14,10 +13,11 @@ The policy then chooses among these instances.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
-from itertools import accumulate
-from math import inf, log
+from itertools import accumulate, count
+from math import gcd, inf, log
 from random import Random
 from typing import Any, Final, Literal
 
@@ -25,14 +25,21 @@ from attrs import define, field, frozen
 from attrs.validators import ge, gt, in_
 
 from catalog.errors import CatalogError
+from catalog.balancer.outliers import Failure, Health, OutlierDetector
 from quorumkit.addresses import format_address
 
 LATENCY_WEIGHT: Final = 0.3
 """The least share of a new sample in an instance's average latency; after a pause it is more."""
 LATENCY_SECONDS: Final = 5.0
 """The age at which a latency is forgotten, so that an instance that was slow is tried again."""
-COST_MARGIN: Final = 1.5
-"""The factor by which the second choice must be better. Noise must not outweigh the weights."""
+UNMEASURED_SECONDS: Final = 0.1
+"""The latency that an error must exceed to count for an instance that has had no success."""
+SLOW_FACTOR: Final = 3.0
+"""Latencies count only if they differ by this factor, so that noise does not move requests."""
+ERROR_WEIGHT: Final = 0.1
+"""The share of a new result in an instance's average error rate."""
+GOLDEN_RATIO: Final = 0.618
+"""Steps of this part of a circle spread most evenly over it."""
 REASONS_MAX: Final = 10
 """The instances that an error describes."""
 
@@ -52,13 +59,14 @@ class BalancerConfig:
     policy: Literal["least_loaded", "round_robin"] = field(
         default="least_loaded", validator=in_(("least_loaded", "round_robin"))
     )
-    """`least_loaded` takes the better of two random instances, by their requests in flight and
-    their latency (Mitzenmacher, "The power of two choices in randomized load balancing", 2001).
-    Both policies follow the weights. A request with a key uses consistent hashing instead."""
+    """Under both policies the instances take turns by their weights. With `least_loaded` a request
+    goes to a second, random instance of the same weight if that has fewer requests in flight or is
+    much faster (Mitzenmacher, "The power of two choices in randomized load balancing", 2001).
+    A request with a key uses consistent hashing instead."""
     key_header: str = ""
     """The HTTP header whose value is the key for consistent hashing."""
     tags: tuple[str, ...] = field(default=(), converter=_strings)
-    """Only instances with all of these tags are used."""
+    """Only instances with all of these tags are used; as in DNS, their case is ignored."""
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     """Only instances with all of these items in their metadata are used."""
     distance_margin: float = field(default=0.015, validator=ge(0))
@@ -129,12 +137,9 @@ class _State:
     in_flight: int = 0
     latency: float = 0.0
     measured_at: float = -inf
-    credit: int = 0
-    """Its balance in the weighted round robin."""
-    ejection: float = 0.0
-    """The duration of the present ejection; 0: it is not ejected."""
-    ejected_at: float = -inf
-    probe_at: float = inf
+    error_rate: float = 0.0
+    """The moving average, with client errors."""
+    health: Health = field(factory=Health)
     failure: str = ""
     """The reason of its last failure."""
 
@@ -149,6 +154,28 @@ class Attempt:
     state: _State = field(repr=False)
 
 
+class _Rotation:
+    """Weighted round robin in logarithmic time.
+
+    Each instance has as many places on a circle as its weight. The turns walk around it in steps
+    that visit each place once in a cycle, and that spread the turns of each instance evenly.
+    """
+
+    def __init__(self, choices: Sequence[_State]) -> None:
+        self.choices = choices
+        unit = gcd(*(one.endpoint.weight for one in choices))
+        self._bounds = list(accumulate(one.endpoint.weight // unit for one in choices))
+        self.cycle = self._bounds[-1] if choices else 1
+        steps = count(round(GOLDEN_RATIO * self.cycle))
+        self._step = next(step for step in steps if gcd(step, self.cycle) == 1)
+        self.by_weight: dict[int, list[_State]] = {}
+        for one in choices:
+            self.by_weight.setdefault(one.endpoint.weight, []).append(one)
+
+    def at(self, turn: int) -> _State:
+        return self.choices[bisect(self._bounds, turn * self._step % self.cycle)]
+
+
 class Pool:
     """The instances of one service. Each method gets the time in seconds from a monotonic clock."""
 
@@ -159,11 +186,15 @@ class Pool:
         self._states: dict[tuple[str, str, int], _State] = {}
         self._usable: list[_State] = []
         """The instances that pass filter 1."""
-        self._choices: list[_State] = []
-        """The instances that pass all filters, until the time `_choices_until`."""
-        self._bounds: list[int] = []
-        """Their cumulative weights, so that a choice takes logarithmic time."""
-        self._choices_until = -inf
+        self._rotation = _Rotation(())
+        """The instances that pass all filters, until the time `_rotation_until`."""
+        self._has_reserve = False
+        """True if the filters 3 and 4 have removed instances."""
+        self._turn = random.getrandbits(32)
+        """It begins anywhere, so that consumers that start together choose different instances."""
+        self._shift = 0
+        self._outliers = OutlierDetector(config.ejection, config.ejection_max)
+        self._rotation_until = -inf
         self._budget = config.retry_burst
         self._budget_at: float | None = None
 
@@ -174,25 +205,27 @@ class Pool:
             key = (endpoint.name, endpoint.host, endpoint.port)
             state = self._states[key] = known.get(key) or _State(endpoint)
             if state.endpoint.problem and not endpoint.problem:
-                state.ejection = 0.0  # the registry has seen it recover
+                self._outliers.restore(state.health)  # the registry has seen it recover
             state.endpoint = endpoint
         self._usable = [one for one in self._states.values() if not self._problem(one.endpoint)]
-        self._choices_until = -inf
+        self._outliers.update([one.health for one in self._usable])
+        self._rotation_until = -inf
 
     def start(self, *, now: float, key: str | bytes | None = None) -> Attempt | None:
         """Choose the instance for a new request; return `None` if there is none.
 
         Requests with equal keys go to the same instance. When that one leaves, only its keys move.
         """
-        if now >= self._choices_until:
-            self._choices = self._filter(self._usable, now)
-            self._bounds = _bounds_of(self._choices)
-            probes = (one.probe_at for one in self._usable if one.ejection and one.probe_at > now)
-            self._choices_until = min(probes, default=inf)
-        if not self._choices:
+        if now >= self._rotation_until or self._outliers.changed:
+            self._rebuild_rotation(now)
+        if not self._rotation.choices:
             return None
         self._refill(now, self.config.retry_ratio)
-        return self._begin(self._choices, key, now)
+        self._turn += 1
+        if self.config.policy == "least_loaded" and not self._turn % self._rotation.cycle:
+            # A fixed order would send each n-th request of a loop to the same instance.
+            self._shift = self._random.randrange(self._rotation.cycle)
+        return self._begin(self._rotation, self._turn + self._shift, key, now)
 
     def retry(
         self, earlier: Collection[Attempt], *, now: float, key: str | bytes | None = None
@@ -201,50 +234,63 @@ class Pool:
         tried = {one.state for one in earlier}
         choices = self._filter([one for one in self._usable if one not in tried], now)
         self._refill(now, 0.0)
-        if not choices:
+        if not choices or len(earlier) >= self.config.attempts_max:
+            self._outliers.excuse([one.health for one in tried])
+            if choices:
+                return f"it has had its {self.config.attempts_max} attempts"
             return "no other instance is left"
-        if len(earlier) >= self.config.attempts_max:
-            return f"it has had its {self.config.attempts_max} attempts"
         if self._budget < 1:
             return "the retry budget is used up"
         self._budget -= 1
-        return self._begin(choices, key, now)
+        return self._begin(_Rotation(choices), self._random.getrandbits(32), key, now)
 
-    def finish(self, attempt: Attempt, *, now: float, failure: str | None = "") -> None:
-        """Record the end of an attempt.
+    def finish(
+        self,
+        attempt: Attempt,
+        *,
+        now: float,
+        failure: str | None = "",
+        kind: Failure = Failure.NO_ANSWER,
+    ) -> None:
+        """Record the end of an attempt, which includes the body of its response.
 
         Args:
             attempt: from `start` or `retry`.
             now: the time.
-            failure: why the instance failed; empty for a success; `None` if the caller gave up.
+            failure: why the attempt failed; empty for a success; `None` if the caller gave up.
+            kind: the way in which it failed.
 
         """
-        state, config = attempt.state, self.config
+        state, health = attempt.state, attempt.state.health
         state.in_flight -= 1
-        is_news = attempt.started >= state.ejected_at  # else its ejection already covers it
-        if failure:
-            state.failures += 1
-            state.failure = failure
-            if is_news and (attempt.is_probe or not state.ejection):
-                state.ejection = min(2 * state.ejection or config.ejection, config.ejection_max)
-                state.ejected_at, state.probe_at = now, now + state.ejection
-                self._choices_until = -inf
-            return
         took = now - attempt.started
-        if failure is not None or took > state.latency:
-            share = max(LATENCY_WEIGHT, min(1.0, (now - state.measured_at) / LATENCY_SECONDS))
-            state.latency += share * (took - state.latency)
-            state.measured_at = now
-        if failure is not None and is_news and state.ejection:
-            state.ejection = 0.0
-            self._choices_until = -inf
+        is_first = state.measured_at == -inf  # a quick error must not set the first latency either
+        if failure == "" or took > (UNMEASURED_SECONDS if is_first else state.latency):
+            self._measure(state, took, now)
+        if failure is None:
+            if attempt.is_probe:
+                health.probe_at, self._rotation_until = now + health.duration, -inf
+            return
+        state.error_rate += ERROR_WEIGHT * (bool(failure) - state.error_rate)
+        if not failure or kind is Failure.CLIENT_ERROR:
+            self._outliers.succeeded(health, started=attempt.started, now=now)
+            return
+        state.failures += 1
+        state.failure = failure
+        self._outliers.failed(
+            health, kind, is_probe=attempt.is_probe, has_reserve=self._has_reserve, now=now
+        )
+
+    def addresses(self) -> set[str]:
+        """Return the addresses of the instances that pass filter 1."""
+        return {one.endpoint.address for one in self._usable}
 
     def explain(self) -> str:
         """Return, for each instance, why it was not used or how it failed."""
         reasons = [
             f"{one.endpoint.name} at {one.endpoint.address}: {why}"
             for one in self._states.values()
-            if (why := self._problem(one.endpoint) or (one.failure if one.ejection else ""))
+            if (why := self._problem(one.endpoint) or (one.failure if one.health.consecutive else ""))
         ]
         if len(reasons) > REASONS_MAX:
             reasons[REASONS_MAX:] = [f"and {len(reasons) - REASONS_MAX} more"]
@@ -259,57 +305,70 @@ class Pool:
                 one.failures,
                 one.in_flight,
                 None if one.measured_at == -inf else one.latency,
-                ejected=bool(one.ejection),
+                ejected=one.health.ejected is not None,
             )
             for one in self._states.values()
         )
 
     def _problem(self, endpoint: Endpoint) -> str:
         for tag in self.config.tags:
-            if tag not in endpoint.tags:
+            if tag.lower() not in map(str.lower, endpoint.tags):
                 return f"it lacks the tag {tag!r}"
         for name, value in self.config.meta.items():
             if endpoint.meta.get(name) != value:
                 return f"its metadata lacks {name}={value}"
         return endpoint.problem or ("" if endpoint.weight else "its weight is 0")
 
+    def _measure(self, state: _State, took: float, now: float) -> None:
+        share = max(LATENCY_WEIGHT, min(1.0, (now - state.measured_at) / LATENCY_SECONDS))
+        state.latency += share * (took - state.latency)
+        state.measured_at = now
+
+    def _rebuild_rotation(self, now: float) -> None:
+        choices = self._filter(self._usable, now)
+        waiting = [one.health.probe_at for one in self._usable if not _is_due(one.health, now)]
+        self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
+        self._has_reserve = len(choices) + len(waiting) < len(self._usable)
+        self._outliers.changed = False
+
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
         """Apply the filters 2 to 4."""
-        left = [one for one in usable if not one.ejection or one.probe_at <= now] or usable
+        left = [one for one in usable if _is_due(one.health, now)] or usable
         priority = min((one.endpoint.priority for one in left), default=0)
         left = [one for one in left if one.endpoint.priority == priority]
         limit = min((one.endpoint.distance for one in left), default=0)
         return [one for one in left if one.endpoint.distance <= limit + self.config.distance_margin]
 
-    def _begin(self, choices: Sequence[_State], key: str | bytes | None, now: float) -> Attempt:
+    def _begin(
+        self, rotation: _Rotation, turn: int, key: str | bytes | None, now: float
+    ) -> Attempt:
         if key is not None:
-            state = _by_hash(choices, key.encode() if isinstance(key, str) else key)
-        elif self.config.policy == "round_robin":
-            state = _in_turn(choices)
+            state = _by_hash(rotation.choices, key.encode() if isinstance(key, str) else key)
         else:
-            state = self._better_of_two(choices, now)
+            state = rotation.at(turn)
+            if self.config.policy == "least_loaded":
+                state = self._better_of_two(state, rotation.by_weight[state.endpoint.weight], now)
         state.requests += 1
         state.in_flight += 1
-        is_probe = bool(state.ejection) and state.probe_at <= now
+        is_probe = state.health.ejected is not None and state.health.probe_at <= now
         if is_probe:  # the next one is due only if this one takes very long
-            state.probe_at = now + self.config.ejection_max
-            self._choices_until = -inf
+            state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
         return Attempt(state.endpoint, now, is_probe, state)
 
-    def _better_of_two(self, choices: Sequence[_State], now: float) -> _State:
-        bounds = self._bounds if choices is self._choices else _bounds_of(choices)
-        first, *others = self._random.choices(choices, cum_weights=bounds, k=4)
-        second = next((one for one in others if one is not first), first)
-        if first.ejection and first.probe_at <= now:
-            return first  # its old latency must not prevent the probe
+    def _better_of_two(self, first: _State, peers: Sequence[_State], now: float) -> _State:
+        """Return the instance whose turn it is, or a less loaded one among its peers."""
+        if len(peers) == 1 or first.health.ejected:  # its old latency must not prevent a probe
+            return first
+        second = peers[self._random.randrange(len(peers) - 1)]
+        second = peers[-1] if second is first else second
+        if second.error_rate > first.error_rate + ERROR_WEIGHT / 2:
+            return first  # an instance that fails at once has few requests in flight
+        first_cost, second_cost = 1.0 + first.in_flight, 1.0 + second.in_flight
+        fast, slow = sorted((first.latency, second.latency))
         comparable = now - min(first.measured_at, second.measured_at) < LATENCY_SECONDS
-        unit = min(first.endpoint.weight, second.endpoint.weight)
-
-        def cost(one: _State) -> float:
-            queue = 1 + one.in_flight * unit / one.endpoint.weight
-            return queue * one.latency if comparable else queue
-
-        return second if COST_MARGIN * cost(second) < cost(first) else first
+        if comparable and slow > SLOW_FACTOR * fast:
+            first_cost, second_cost = first_cost * first.latency, second_cost * second.latency
+        return second if second_cost < first_cost else first
 
     def _refill(self, now: float, deposit: float) -> None:
         """Update the retry budget, which is a token bucket."""
@@ -318,17 +377,9 @@ class Pool:
         self._budget, self._budget_at = min(self._budget + earned, self.config.retry_burst), now
 
 
-def _bounds_of(choices: Sequence[_State]) -> list[int]:
-    return list(accumulate(one.endpoint.weight for one in choices))
-
-
-def _in_turn(choices: Sequence[_State]) -> _State:
-    """Choose by smooth weighted round robin: each earns its weight, and the richest one pays."""
-    for one in choices:
-        one.credit += one.endpoint.weight
-    richest = max(choices, key=lambda one: one.credit)
-    richest.credit -= sum(one.endpoint.weight for one in choices)
-    return richest
+def _is_due(health: Health, now: float) -> bool:
+    """Return whether an instance is not ejected, or may get its probe."""
+    return not health.ejected or health.probe_at <= now
 
 
 def _by_hash(choices: Sequence[_State], key: bytes) -> _State:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextvars import ContextVar
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import requests
 from requests.adapters import HTTPAdapter
+from requests.utils import select_proxy
+from urllib3 import HTTPConnectionPool, HTTPSConnectionPool, PoolManager
+from urllib3.connection import HTTPSConnection
 from urllib3.exceptions import ConnectTimeoutError, MaxRetryError
 
-from catalog.balancer.balancer import Pick
+from catalog.balancer.balancer import Balancer
 from catalog.balancer.discovery import Balancers
-from catalog.balancer.http_rules import UNAVAILABLE, is_idempotent, pick_for
+from catalog.balancer.http_rules import Connections, Exchange, is_environment_proxy
 from catalog.balancer.pool import Endpoint, NoInstance
 
 FAILURES: Final = (
@@ -20,18 +25,73 @@ FAILURES: Final = (
     requests.exceptions.ChunkedEncodingError,
 )
 
+_connecting: ContextVar[bool] = ContextVar("connecting", default=False)
+"""True from the start of a TLS connection until its handshake has succeeded. The errors of requests
+do not tell a failed handshake from a failure after the request was sent."""
+
+
+class _TlsConnection(HTTPSConnection):
+    def connect(self) -> None:
+        _connecting.set(True)
+        super().connect()
+        _connecting.set(False)
+
 
 class _ToInstance(requests.PreparedRequest):
     """A request whose URL names an instance. `Host` and the name for TLS stay the service's."""
 
-    def __init__(self, request: requests.PreparedRequest, instance: Endpoint) -> None:
+    def __init__(
+        self, request: requests.PreparedRequest, balancer: Balancer, instance: Endpoint
+    ) -> None:
         super().__init__()
         url = urlsplit(str(request.url))
-        self.service_host = url.hostname
+        self.balancer, self.address, self.service_host = balancer, instance.address, url.hostname
         self.method, self.body = request.method, request.body
         self.url = url._replace(netloc=instance.address).geturl()
         self.headers = request.headers.copy()
         self.headers.setdefault("Host", url.netloc.rpartition("@")[2])
+
+
+class _InstancePools:
+    """The connections to one instance, in one pool for each set of TLS settings."""
+
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self._manager = PoolManager(**settings)
+        self._pools: set[HTTPConnectionPool] = set()
+
+    def get(self, host: dict[str, Any], tls: dict[str, Any]) -> HTTPConnectionPool:
+        pool = self._manager.connection_from_host(**host, pool_kwargs=tls)
+        if isinstance(pool, HTTPSConnectionPool):
+            pool.ConnectionCls = _TlsConnection
+        self._pools.add(pool)
+        return pool
+
+    def close(self) -> None:
+        for pool in self._pools:
+            pool.close()
+
+
+class _Streamed(requests.Response):
+    """A response whose body the caller reads. The end of the body is the end of the attempt."""
+
+    def __init__(self, response: requests.Response, exchange: Exchange) -> None:
+        vars(self).update(vars(response))
+        self._exchange = exchange
+
+    def iter_content(self, *arguments: Any, **options: Any) -> Iterator[Any]:  # type: ignore[override]
+        return self._judging(super().iter_content(*arguments, **options))
+
+    def close(self) -> None:
+        super().close()
+        self._exchange.end()
+
+    def _judging(self, chunks: Iterator[Any]) -> Iterator[Any]:
+        try:
+            yield from chunks
+        except FAILURES as error:
+            self._exchange.end(error)
+            raise
+        self._exchange.end()
 
 
 class Adapter(HTTPAdapter):
@@ -42,13 +102,15 @@ class Adapter(HTTPAdapter):
 
     Args:
         balancers: the source of the instances.
-        settings: for `HTTPAdapter`, such as `pool_maxsize`.
+        settings: for `HTTPAdapter`, such as `pool_maxsize`, which applies to each instance.
 
     """
 
     def __init__(self, balancers: Balancers, **settings: Any) -> None:
-        super().__init__(**{"pool_connections": 256, **settings})  # one pool for each instance
+        super().__init__(**settings)
         self._balancers = balancers
+        pool_settings = self.poolmanager.connection_pool_kw
+        self._connections = Connections(lambda: _InstancePools(pool_settings), _InstancePools.close)
 
     def send(  # type: ignore[override] # sessions pass the other arguments by name
         self, request: requests.PreparedRequest, **options: Any
@@ -58,14 +120,33 @@ class Adapter(HTTPAdapter):
             balancer = self._balancers.for_host(urlsplit(str(request.url)).hostname or "")
             if balancer is None:
                 return super().send(request, **options)
-            pick = pick_for(balancer, request.headers)
+            proxy = select_proxy(str(request.url), options.get("proxies"))
+            options["proxies"] = {"all": proxy} if proxy and not is_environment_proxy(proxy) else {}
+            in_memory = isinstance(request.body, bytes | str | None)
+            exchange = Exchange(balancer, str(request.method), request.headers, in_memory=in_memory)
             while True:
-                with pick as instance:
-                    response = self._attempt(pick, request, instance, {**options, "proxies": {}})
+                with exchange as instance:
+                    redirected = _ToInstance(request, balancer, instance)
+                    response = self._attempt(exchange, request, redirected, options)
                 if response is not None:
                     return response
         except NoInstance as error:
             raise requests.ConnectionError(str(error), request=request) from error
+
+    def close(self) -> None:
+        """Close all connections."""
+        super().close()
+        for pools in self._connections.take_all():
+            pools.close()
+
+    def get_connection_with_tls_context(
+        self, request: requests.PreparedRequest, verify: Any, proxies: Any = None, cert: Any = None
+    ) -> Any:
+        """See `HTTPAdapter`; each instance has pools of its own."""
+        if proxies or not isinstance(request, _ToInstance):
+            return super().get_connection_with_tls_context(request, verify, proxies, cert)
+        pools = self._connections.of(request.balancer, request.address, request.service_host or "")
+        return pools.get(*self.build_connection_pool_key_attributes(request, verify, cert))
 
     def build_connection_pool_key_attributes(
         self, request: requests.PreparedRequest, verify: Any, cert: Any = None
@@ -78,37 +159,36 @@ class Adapter(HTTPAdapter):
 
     def _attempt(
         self,
-        pick: Pick,
+        exchange: Exchange,
         request: requests.PreparedRequest,
-        instance: Endpoint,
+        redirected: _ToInstance,
         options: dict[str, Any],
     ) -> requests.Response | None:
         """Return the response, or `None` if another instance is to be tried."""
-        in_memory = isinstance(request.body, bytes | str | None)
-        repeatable = in_memory and is_idempotent(str(request.method), request.headers)
+        _connecting.set(False)
         try:
-            response = super().send(_ToInstance(request, instance), **options)
+            response = super().send(redirected, **options)
             if not options.get("stream"):
                 _ = response.content  # a failure in the body belongs to this attempt
         except FAILURES as error:
-            if pick.retry(error, safe=repeatable or _was_not_sent(error)):
+            if exchange.retry_error(error, sent=_may_be_sent(error)):
                 return None
-            raise type(error)(pick.explain(), request=request) from error
-        except Exception:
-            pick.abandon()
-            raise
-        status = response.status_code
-        if status in UNAVAILABLE and pick.retry(f"status {status}", safe=repeatable):
+            raise type(error)(exchange.explain(), request=request) from error
+        if exchange.retry_status(response.status_code):
             response.close()
             return None
         response.request, response.url = request, str(request.url)  # for redirects and cookies
+        if options.get("stream"):
+            return _Streamed(response, exchange)
+        exchange.end()
         return response
 
 
-def _was_not_sent(error: Exception) -> bool:
-    """Return true if there was no connection; a refused one is a `ConnectTimeoutError` too."""
+def _may_be_sent(error: Exception) -> bool:
+    """Return false if there was no connection; a refused one is a `ConnectTimeoutError` too."""
     cause = error.args[0] if error.args else None
-    return isinstance(cause, MaxRetryError) and isinstance(cause.reason, ConnectTimeoutError)
+    refused = isinstance(cause, MaxRetryError) and isinstance(cause.reason, ConnectTimeoutError)
+    return not refused and not _connecting.get()
 
 
 __all__ = ["Adapter"]

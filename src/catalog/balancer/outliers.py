@@ -1,0 +1,218 @@
+"""Outlier detection: the rules by which the load balancer ejects instances, without I/O or clock.
+
+The terms are those of Envoy and of gRPC's proposal A50. Both compare success rates only among five
+or more instances with 100 requests each in 10 s, which one Python process seldom sends. So here an
+instance is compared with all others together, over the same time, by a test that suits few samples.
+
+* An instance that gives no answer is ejected at once, as by Finagle's "fail fast", unless the
+  others fail so often that this is no surprise.
+* An instance that answers with errors is ejected if its error rate is significantly higher than
+  that of the others. Such ejections never take more than half of the instances that answer.
+* When its time is over, an ejected instance gets one request, the probe, as in Finagle. A success
+  ends the ejection, and a failure doubles it. So does another ejection soon afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from enum import Enum, auto
+from math import inf, log
+from typing import Final
+
+from attrs import define, frozen
+
+CONSECUTIVE_FAILURES: Final = 5
+"""The fewest error answers that eject an instance; the default of Envoy and of Finagle."""
+REQUEST_VOLUME: Final = 100
+"""The results of an instance after which its comparison begins again; Envoy's request volume."""
+INTERVAL_SECONDS: Final = 10.0
+"""An instance must stay in use for this time, or its next ejection is twice as long."""
+RATE_MARGIN: Final = 0.1
+"""The least difference between error rates that is worth the loss of an instance."""
+SIGNIFICANCE: Final = 19.0
+"""The least value of the G-test. Equal instances reach it in one of 100,000 comparisons."""
+CHANCE: Final = 0.001
+"""Missing answers in a row are a surprise if the others' error rate makes them this unlikely."""
+
+
+class Failure(Enum):
+    """The ways in which an attempt fails."""
+
+    NO_ANSWER = auto()
+    """The connection could not be made, broke or timed out; Envoy's "local origin" errors."""
+    SERVER_ERROR = auto()
+    """The instance answered that it has failed, as with HTTP's status 5xx."""
+    CLIENT_ERROR = auto()
+    """The instance refused the request, as with status 4xx. That never ejects it."""
+
+
+@frozen
+class Counts:
+    """A number of results, and the errors among them."""
+
+    results: int = 0
+    errors: int = 0
+
+    def __add__(self, other: Counts) -> Counts:
+        return Counts(self.results + other.results, self.errors + other.errors)
+
+    def __sub__(self, other: Counts) -> Counts:
+        return Counts(self.results - other.results, self.errors - other.errors)
+
+    @property
+    def rate(self) -> float:
+        """The share of errors; 0 without results."""
+        return self.errors / self.results if self.results else 0.0
+
+    @property
+    def log_likelihood(self) -> float:
+        """The logarithm of the probability of these results, given their own rate."""
+        parts = (self.errors, self.results - self.errors)
+        return sum(part * log(part / self.results) for part in parts if part)
+
+
+SUCCESS: Final = Counts(1, 0)
+ERROR: Final = Counts(1, 1)
+
+
+@define(eq=False)
+class Health:
+    """The recent results of one instance, and its ejection."""
+
+    own: Counts = Counts()
+    """Its results in the present comparison, which begins with an error or with an ejection."""
+    total_before: Counts = Counts()
+    """The results of all instances when that comparison began."""
+    consecutive: int = 0
+    """Its failures since its last success."""
+    unanswered: float = 0.0
+    """The share of its attempts that got no answer, as a moving average over `REQUEST_VOLUME`."""
+    ejected: Failure | None = None
+    """The reason of the present ejection."""
+    duration: float = 0.0
+    """The seconds of its last ejection."""
+    changed_at: float = -inf
+    """The time at which an ejection last began or ended."""
+    probe_at: float = inf
+    harm: float = 0.0
+    """The error rate of all instances together in the comparison that ejected it."""
+    served: bool = False
+    """True if it had successes between the errors of that comparison."""
+
+
+class OutlierDetector:
+    """Judges the instances of one service."""
+
+    def __init__(self, ejection: float, ejection_max: float) -> None:
+        self.instances: Sequence[Health] = ()
+        """The instances that the registry reports as usable."""
+        self.changed = False
+        """True if an ejection has begun or ended; the reader resets it."""
+        self._ejection, self._ejection_max = ejection, ejection_max
+        self._total = Counts()
+
+    def update(self, instances: Sequence[Health]) -> None:
+        """Replace the instances."""
+        self.instances = instances
+        self._limit_ejections()
+
+    def succeeded(self, one: Health, *, started: float, now: float) -> None:
+        """Record the success of an attempt that began at `started`."""
+        self._count(one, SUCCESS)
+        one.consecutive = 0
+        one.unanswered -= one.unanswered / REQUEST_VOLUME
+        if one.ejected and started >= one.changed_at:
+            self.restore(one)
+            one.changed_at = now
+
+    def failed(
+        self, one: Health, failure: Failure, *, is_probe: bool, has_reserve: bool, now: float
+    ) -> None:
+        """Record a failure; `has_reserve` is true if some instances are too distant to be in use."""
+        self._count(one, ERROR)
+        one.consecutive += 1
+        one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
+        if one.ejected:
+            if is_probe:
+                self._eject(one, failure, 2 * one.duration, now)
+        elif self._is_outlier(one, failure, has_reserve=has_reserve):
+            relapsed = now - one.changed_at < INTERVAL_SECONDS
+            one.harm = (self._total - one.total_before).rate
+            one.served = one.consecutive < one.own.errors
+            self._eject(one, failure, 2 * one.duration if relapsed else 0.0, now)
+        self._restore_useless()
+
+    def excuse(self, failed: Collection[Health]) -> None:
+        """Undo the ejections by a request that has failed at several instances which had worked."""
+        if len(failed) > 1 and all(one.consecutive == 1 for one in failed):
+            for one in failed:
+                self.restore(one)
+                one.duration = 0.0
+
+    def restore(self, one: Health) -> None:
+        """End an ejection, if there is one."""
+        if one.ejected:
+            one.ejected, one.own, self.changed = None, Counts(), True
+
+    def _count(self, one: Health, result: Counts) -> None:
+        if one.own.results >= REQUEST_VOLUME and not one.ejected:
+            one.own = Counts()
+        if result.errors and not one.own.results and not one.ejected:
+            one.total_before = self._total
+        if result.errors or one.own.results or one.ejected:
+            one.own += result
+        self._total += result
+
+    def _others(self, one: Health) -> Counts:
+        """Return the results of the other instances during the comparison of this one."""
+        return self._total - one.total_before - one.own
+
+    def _is_outlier(self, one: Health, failure: Failure, *, has_reserve: bool) -> bool:
+        own, others = one.own, self._others(one)
+        if failure is Failure.NO_ANSWER and self._usual_rate(one) ** one.consecutive <= CHANCE:
+            return True
+        if own.errors < CONSECUTIVE_FAILURES:
+            return False
+        if failure is Failure.SERVER_ERROR and self._room() < 1:
+            return False
+        if others.errors == others.results:  # only an ejection can show if the reserve does better
+            return has_reserve and one.consecutive >= CONSECUTIVE_FAILURES
+        g = 2 * (own.log_likelihood + others.log_likelihood - (own + others).log_likelihood)
+        return own.rate >= others.rate + RATE_MARGIN and g >= SIGNIFICANCE
+
+    def _usual_rate(self, one: Health) -> float:
+        """Return the median rate of missing answers at the other instances that are in use."""
+        rates = sorted(
+            other.unanswered for other in self.instances if other is not one and not other.ejected
+        )
+        return rates[(len(rates) - 1) // 2] if rates else 0.0
+
+    def _eject(self, one: Health, failure: Failure, duration: float, now: float) -> None:
+        one.ejected, self.changed = failure, True
+        one.duration = min(max(duration, self._ejection), self._ejection_max)
+        one.changed_at, one.probe_at = now, now + one.duration
+        one.own, one.total_before = Counts(), self._total
+        self._limit_ejections()
+
+    def _room(self) -> int:
+        """Return the number of further instances that their answers may eject."""
+        reasons = [one.ejected for one in self.instances]
+        answering = len(reasons) - reasons.count(Failure.NO_ANSWER)
+        return answering // 2 - reasons.count(Failure.SERVER_ERROR)
+
+    def _limit_ejections(self) -> None:
+        ejected = [one for one in self.instances if one.ejected is Failure.SERVER_ERROR]
+        for one in ejected[: max(0, -self._room())]:
+            self.restore(one)
+
+    def _restore_useless(self) -> None:
+        """End the ejections since which the others fail as often as all instances did before.
+
+        Then the error is common to all, or the others are overloaded without that instance.
+        """
+        for one in self.instances:
+            if one.ejected is Failure.SERVER_ERROR:
+                others = self._others(one)
+                limit = one.harm if one.served else 1 - RATE_MARGIN
+                if others.errors >= CONSECUTIVE_FAILURES and others.rate >= limit:
+                    self.restore(one)
