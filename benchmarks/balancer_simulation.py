@@ -95,9 +95,11 @@ class Clock:
         self._numbers = count()
 
     def after(self, seconds: float, function: Callable[[], object]) -> None:
+        """Call a function later."""
         heapq.heappush(self._events, (self.now + seconds, next(self._numbers), function))
 
     def run(self) -> None:
+        """Run until nothing is left to call."""
         while self._events:
             self.now, _, function = heapq.heappop(self._events)
             function()
@@ -127,9 +129,11 @@ class Instance:
 
     @property
     def behaviour(self) -> Fault:
+        """The fault while it lasts, and otherwise none."""
         return self.fault if FAULT_BEGINS <= self.clock.now < FAULT_ENDS else Fault()
 
     def receive(self, request: Request, reply: Reply) -> None:
+        """Refuse, queue or swallow a request."""
         if not self.is_open:
             reply("refused")
         elif request.luck < self.behaviour.errors:

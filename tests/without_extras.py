@@ -21,7 +21,7 @@ OPTIONAL = (
     *("cryptography", "dns", "httpx"),
     *("aiohttp", "hypothesis", "prometheus_client", "pydantic", "pytest", "requests", "starlette"),
 )
-ADAPTERS = re.compile(r"\.(aiohttp|httpx|requests|stateful)$")
+ADAPTERS = re.compile(r"\.(aiohttp|httpx|httpx2|httpx_common|requests|stateful)$")
 """These modules serve programs that already use a library."""
 
 

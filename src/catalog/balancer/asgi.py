@@ -185,7 +185,7 @@ class _Registration:
         self._give_back_sigterm()
 
     def _on_sigterm(self, _number: int, _frame: FrameType | None) -> None:
-        """Begin to leave. A worker may get the signal twice: with its group, and from its master."""
+        """Begin to leave. A worker may get the signal with its group, and from its master too."""
         if self._has_left:
             self._give_back_sigterm()
             signal.raise_signal(signal.SIGTERM)
@@ -265,7 +265,7 @@ class _Listeners:
         """Stop accepting connections; call it in the loop."""
         for server in self._servers:
             loop = server.get_loop()
-            # asyncio drops a connection that it has accepted in the step in which its server closes.
+            # asyncio drops a connection that is accepted in the step in which its server closes.
             for one in server.sockets or ():
                 with suppress(NotImplementedError):
                     loop.remove_reader(one.fileno())

@@ -36,7 +36,7 @@ class Connected(Protocol):
     """Keeps connections to instances, as an adapter does."""
 
     def disconnect(self, balancer: Balancer, address: str) -> None:
-        """Close those to an instance that has left and is idle. Any thread calls it, with a lock."""
+        """Close those to an idle instance that has left. Any thread calls it, with a lock."""
 
 
 class Balancer:

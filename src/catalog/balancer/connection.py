@@ -93,7 +93,7 @@ class AgentAccess:
             while True:
                 token, scope = self._current_token(), trio.CancelScope()
                 nursery.start_soon(run, scope)
-                while token == self._current_token():
+                while token == self._current_token():  # noqa: ASYNC110 - a file has no event
                     await trio.sleep(TOKEN_POLL_SECONDS if self._token_file else inf)
                 scope.deadline = trio.current_time() + overlap
 

@@ -98,7 +98,9 @@ class Balancers:
     def __getitem__(self, service: str) -> Balancer:
         """Return the balancer of a service. Look it up again after a `fork`."""
         # The standard registry ignores the case of names; a custom one may not.
-        return self._balancer(_Target(service.lower() if self._follow is follow_service else service))
+        return self._balancer(
+            _Target(service.lower() if self._follow is follow_service else service)
+        )
 
     def for_host(self, host: str) -> Balancer | None:
         """Return the balancer for the host of a URL, or `None` if that is not a service.

@@ -130,7 +130,9 @@ class SyncTransport(_Transport):
                     exchange.end()
                 else:
                     body = _with_base(_Body, self.library.SyncByteStream)
-                    response.stream = body(response.stream, exchange, self._is_failure, slot.pop_all())
+                    response.stream = body(
+                        response.stream, exchange, self._is_failure, slot.pop_all()
+                    )
                 return response
         except NoInstance as error:
             raise self.library.ConnectError(str(error), request=request) from error
@@ -184,7 +186,9 @@ class AsyncTransport(_Transport):
                     exchange.end()
                 else:
                     body = _with_base(_Body, self.library.AsyncByteStream)
-                    response.stream = body(response.stream, exchange, self._is_failure, slot.pop_all())
+                    response.stream = body(
+                        response.stream, exchange, self._is_failure, slot.pop_all()
+                    )
                 return response
         except NoInstance as error:
             raise self.library.ConnectError(str(error), request=request) from error

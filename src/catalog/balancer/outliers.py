@@ -128,7 +128,7 @@ class OutlierDetector:
     def failed(
         self, one: Health, failure: Failure, *, is_probe: bool, has_reserve: bool, now: float
     ) -> None:
-        """Record a failure; `has_reserve` is true if some instances are too distant to be in use."""
+        """Record a failure; `has_reserve` is true if some instances are too distant for use."""
         self._count(one, ERROR)
         one.consecutive += 1
         one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
@@ -210,9 +210,11 @@ class OutlierDetector:
 
         Then the error is common to all, or the others are overloaded without that instance.
         """
+        in_use = (one.consecutive for one in self.instances if not one.ejected)
+        all_fail = min(in_use, default=0) >= CONSECUTIVE_FAILURES
         for one in self.instances:
             if one.ejected is Failure.SERVER_ERROR:
                 others = self._others(one)
                 limit = one.harm if one.served else 1 - RATE_MARGIN
-                if others.errors >= CONSECUTIVE_FAILURES and others.rate >= limit:
+                if all_fail or (others.errors >= CONSECUTIVE_FAILURES and others.rate >= limit):
                     self.restore(one)

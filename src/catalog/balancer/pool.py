@@ -24,8 +24,8 @@ from typing import Any, Final, Literal
 from attrs import define, field, frozen
 from attrs.validators import ge, gt, in_
 
-from catalog.errors import CatalogError
 from catalog.balancer.outliers import Failure, Health, OutlierDetector
+from catalog.errors import CatalogError
 from quorumkit.addresses import format_address
 
 LATENCY_WEIGHT: Final = 0.3
@@ -192,7 +192,7 @@ class Pool:
         """True if the filters 3 and 4 have removed instances."""
         self._turn = random.getrandbits(32)
         """It begins anywhere, so that consumers that start together choose different instances."""
-        self._shift = 0
+        self._shift = random.getrandbits(32)
         self._outliers = OutlierDetector(config.ejection, config.ejection_max)
         self._rotation_until = -inf
         self._budget = config.retry_burst
@@ -290,7 +290,10 @@ class Pool:
         reasons = [
             f"{one.endpoint.name} at {one.endpoint.address}: {why}"
             for one in self._states.values()
-            if (why := self._problem(one.endpoint) or (one.failure if one.health.consecutive else ""))
+            if (
+                why := self._problem(one.endpoint)
+                or (one.failure if one.health.consecutive else "")
+            )
         ]
         if len(reasons) > REASONS_MAX:
             reasons[REASONS_MAX:] = [f"and {len(reasons) - REASONS_MAX} more"]

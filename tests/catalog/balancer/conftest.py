@@ -1,23 +1,30 @@
 """A blocking function `send(method, url, ...)` for each adapter, and an agent."""
 
 import asyncio
+import os
 import ssl
 import threading
 import time
 from contextlib import contextmanager
 from functools import partial
+from importlib import import_module
 
 import aiohttp
 import httpx
+import httpx2
 import pytest
 import requests
 
 from catalog import AgentConfig, blocking
 from catalog.balancer.aiohttp import Middleware
-from catalog.balancer.httpx import AsyncTransport, Transport
 from catalog.balancer.requests import Adapter
 
-ERRORS = (httpx.TransportError, requests.RequestException, aiohttp.ClientError)
+ERRORS = (
+    httpx.TransportError,
+    httpx2.TransportError,
+    requests.RequestException,
+    aiohttp.ClientError,
+)
 PATIENCE = 60.0
 
 
@@ -48,9 +55,10 @@ def event_loop():
 
 
 @contextmanager
-def by_httpx(balancers, timeout, ca=None):
-    transport = Transport(balancers, verify=context(ca))
-    with httpx.Client(transport=transport, timeout=timeout, follow_redirects=True) as client:
+def by_httpx(balancers, timeout, ca=None, proxy=None, library=httpx):
+    module = import_module(f"catalog.balancer.{library.__name__}")
+    transport = module.Transport(balancers, verify=context(ca), proxy=proxy)
+    with library.Client(transport=transport, timeout=timeout, follow_redirects=True) as client:
 
         def send(method, url, body=None, headers=None):
             response = client.request(method, url, content=body, headers=headers)
@@ -60,9 +68,10 @@ def by_httpx(balancers, timeout, ca=None):
 
 
 @contextmanager
-def by_async_httpx(balancers, timeout, ca=None):
-    transport = AsyncTransport(balancers, verify=context(ca))
-    client = httpx.AsyncClient(transport=transport, timeout=timeout, follow_redirects=True)
+def by_async_httpx(balancers, timeout, ca=None, proxy=None, library=httpx):
+    module = import_module(f"catalog.balancer.{library.__name__}")
+    transport = module.AsyncTransport(balancers, verify=context(ca), proxy=proxy)
+    client = library.AsyncClient(transport=transport, timeout=timeout, follow_redirects=True)
 
     async def send(method, url, body=None, headers=None):
         response = await client.request(method, url, content=body, headers=headers)
@@ -73,10 +82,22 @@ def by_async_httpx(balancers, timeout, ca=None):
         run(client.aclose())
 
 
+def by_httpx2(*arguments, **named):
+    return by_httpx(*arguments, **named, library=httpx2)
+
+
+def by_async_httpx2(*arguments, **named):
+    return by_async_httpx(*arguments, **named, library=httpx2)
+
+
+def by_streaming_requests(*arguments, **named):
+    return by_requests(*arguments, **named, stream=True)
+
+
 @contextmanager
-def by_requests(balancers, timeout, ca=None):
+def by_requests(balancers, timeout, ca=None, proxy=None, *, stream=False):
     with requests.Session() as session:
-        session.trust_env = False
+        session.stream, session.proxies = stream, {"http": proxy} if proxy else {}
         for scheme in ("http://", "https://"):
             session.mount(scheme, Adapter(balancers))
 
@@ -90,12 +111,14 @@ def by_requests(balancers, timeout, ca=None):
 
 
 @contextmanager
-def by_aiohttp(balancers, timeout, ca=None):
+def by_aiohttp(balancers, timeout, ca=None, proxy=None):
     tls = context(ca)
 
     async def open_session():
         limits = aiohttp.ClientTimeout(sock_connect=timeout, sock_read=timeout)
-        return aiohttp.ClientSession(middlewares=[Middleware(balancers)], timeout=limits)
+        return aiohttp.ClientSession(
+            middlewares=[Middleware(balancers)], timeout=limits, proxy=proxy, trust_env=True
+        )
 
     async def send(method, url, body=None, headers=None):
         async with session.request(method, url, data=body, headers=headers, ssl=tls) as response:
@@ -107,7 +130,14 @@ def by_aiohttp(balancers, timeout, ca=None):
         run(session.close())
 
 
-ADAPTERS = [by_httpx, by_async_httpx, by_requests, by_aiohttp]
+ADAPTERS = [by_httpx, by_async_httpx, by_httpx2, by_async_httpx2, by_requests, by_aiohttp]
+
+
+@pytest.fixture(autouse=True)
+def no_proxies(monkeypatch):
+    """The machine's own proxies take no part."""
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
 
 
 @pytest.fixture(params=ADAPTERS, ids=lambda one: one.__name__)

@@ -1,4 +1,4 @@
-"""An ASGI application for uvicorn processes. It logs each POST, to show repeated ones."""
+"""An ASGI application for real servers. It logs each POST, to show repeated ones."""
 
 import asyncio
 import os
@@ -14,7 +14,7 @@ async def answer(scope, receive, send):
         log = os.open(os.environ["POSTS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         os.write(log, body + b"\n")
         os.close(log)
-    port = os.environ["PORT"].encode()
+    port = os.environ["PORT"].encode() if scope["path"] == "/" else b"%d" % os.getpid()
     headers = [(b"content-length", b"%d" % len(port))]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
     await asyncio.sleep(0.005)  # so that processes also die between the headers and the body
@@ -22,4 +22,5 @@ async def answer(scope, receive, send):
 
 
 def app():
-    return Registered(answer, Service("web", port=int(os.environ["PORT"])))
+    drain = {"drain": float(os.environ["DRAIN"])} if "DRAIN" in os.environ else {}
+    return Registered(answer, Service("web", port=int(os.environ["PORT"])), **drain)

@@ -4,34 +4,65 @@ import ssl
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+import httpx
+import httpx2
 import pytest
 import trustme
 
 from benchmarks.cluster import free_ports
 from catalog import Service
 from catalog.balancer import BalancerConfig, Balancers
-from tests.catalog.balancer.conftest import ERRORS, wait_until
+from catalog.balancer.httpx import AsyncTransport, Transport
+from tests.catalog.balancer.conftest import (
+    ADAPTERS,
+    ERRORS,
+    PATIENCE,
+    by_streaming_requests,
+    wait_until,
+)
 
-IN_TURN = BalancerConfig(policy="round_robin", key_header="User", wait=60)
+IN_TURN = BalancerConfig(
+    policy="round_robin", key_header="User", wait=60, ejection=600, ejection_max=600
+)
+RAW_ANSWERS = {
+    "silence": b"",
+    "half": b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\na",
+    "half of a stream": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
+    "half of a large body": b"HTTP/1.1 200 OK\r\nContent-Length: 9999999\r\n\r\na",
+    "stream": b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\na",
+    "other protocol": b"220 mail ready\r\n\r\n",
+}
 
 
 class Handler(BaseHTTPRequestHandler):
     server: Any
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def handle(self):
+        self.server.opened.append(self)
+        with suppress(OSError):
+            super().handle()
+        self.server.closed.append(self)
 
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         fault = self.server.fault
         self.server.seen.append((self.command, self.headers["Host"], self.path, body))
-        if fault == "silence":
+        if fault == "frozen":
+            self.rfile.read()
+        if fault == "frozen" or fault in RAW_ANSWERS:
+            self.wfile.write(RAW_ANSWERS.get(fault, b""))
+            self.close_connection = True
             return
         moved = self.path == "/old"
         self.send_response(fault if isinstance(fault, int) else 302 if moved else 200)
         self.send_header("Location", "/new")
-        self.send_header("Content-Length", "100" if fault == "half" else "1")
+        self.send_header("Content-Length", str(len(self.server.name)))
         self.end_headers()
         self.wfile.write(self.server.name.encode())
 
@@ -42,24 +73,47 @@ class Handler(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def provide(agent):
-    """Start an instance of `web` with a name of one letter, and register it."""
+def serve():
+    """Start a server that answers with its name."""
     with ExitStack() as stack:
 
-        def provide(name, fault=None, tls=None):
-            if fault == "closed":
-                agent.register(Service("web", id=name, port=free_ports(1)[0]))
-                return None
+        def serve(name, fault=None, tls=None):
             server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
             if tls is not None:
                 server.socket = tls.wrap_socket(server.socket, server_side=True)
-            vars(server).update(name=name, fault=fault, seen=[])
+            vars(server).update(name=name, fault=fault, seen=[], opened=[], closed=[])
             threading.Thread(target=server.serve_forever, args=[0.01]).start()
             stack.callback(server.shutdown)
-            agent.register(Service("web", id=name, port=server.server_port))
             return server
 
-        yield provide
+        yield serve
+
+
+@pytest.fixture
+def provide(agent, serve):
+    """Start an instance of `web`, and register it."""
+
+    def provide(name, fault=None, tls=None):
+        server = None if fault == "closed" else serve(name, fault, tls)
+        port = server.server_port if server else free_ports(1)[0]
+        agent.register(Service("web", id=name, port=port))
+        return server
+
+    return provide
+
+
+def outcome(send, *request):
+    """Return the status of a request, or `error`."""
+    try:
+        return send(*request)[0]
+    except ERRORS:
+        return "error"
+
+
+def ejected(balancers):
+    """Return the IDs of the ejected instances."""
+    found = balancers["web"].statistics()
+    return "".join(one.endpoint.row.service.id for one in found if one.ejected)
 
 
 @pytest.fixture
@@ -84,40 +138,161 @@ def test_a_request_keeps_its_host_path_and_body(adapter, balancers, provide):
     ] == a.seen
 
 
-@pytest.mark.parametrize("fault", ["closed", "silence", "half", 503])
-@pytest.mark.parametrize(("method", "headers"), [("PUT", {}), ("POST", {"Idempotency-Key": "1"})])
-def test_an_idempotent_request_goes_to_another_instance(
-    adapter, balancers, provide, fault, method, headers
-):
-    """The instance that failed is ejected."""
-    provide("a", fault)
-    b = provide("b")
-    with adapter(balancers) as send:
-        assert (200, "b") == send(method, "http://web/", b"text", headers)
+FAILURES = {
+    # The fault; what the caller gets for an idempotent request and for another; if it ejects.
+    "closed": (200, 200, True),
+    "silence": (200, "error", True),
+    "other protocol": (200, "error", True),
+    "half": (200, "error", True),
+    "frozen": (200, "error", True),
+    503: (200, 503, False),
+    500: (500, 500, False),
+    404: (404, 404, False),
+}
 
-    assert [(method, "web", "/", b"text")] == b.seen
-    assert [True, False] == [one.ejected for one in balancers["web"].statistics()]
+
+@pytest.mark.parametrize(
+    "fault", [pytest.param(one, marks=[pytest.mark.long] * (one == "frozen")) for one in FAILURES]
+)
+@pytest.mark.parametrize("kind", ["PUT", "POST with a key", "POST"])
+def test_the_table_of_failures(adapter, balancers, provide, fault, kind):
+    """Of two requests one goes to the faulty instance first. Only a safe one is repeated."""
+    a, b = provide("a", fault), provide("b")
+    method, headers = kind.split()[0], {"Idempotency-Key": "1"} if "key" in kind else {}
+    expected, ejects = FAILURES[fault][kind == "POST"], FAILURES[fault][2]
+    with adapter(balancers, timeout=1.0 if fault == "frozen" else PATIENCE) as send:
+        found = [outcome(send, method, "http://web/", b"text", headers) for _ in range(2)]
+
+    assert {200, expected} == set(found)
+    assert found.count(200) * [(method, "web", "/", b"text")] == b.seen
+    assert a is None or 1 == len(a.seen)
+    assert "a" * ejects == ejected(balancers)
     assert not any(one.in_flight for one in balancers["web"].statistics())
 
 
-def test_another_request_is_repeated_only_if_it_was_not_sent(adapter, balancers, provide):
-    """The error names the service, the reason, and what happened at each instance."""
-    provide("a", "closed")
-    b, c = provide("b", "silence"), provide("c")
+@pytest.mark.parametrize("adapter", [*ADAPTERS, by_streaming_requests], ids=lambda a: a.__name__)
+@pytest.mark.parametrize("fault", ["half of a stream", "half of a large body", "stream"])
+def test_an_instance_is_judged_when_the_body_has_ended(adapter, balancers, provide, fault):
+    """The caller has the response by then, so the request is not repeated."""
+    provide("a", fault)
+    provide("b")
+    with adapter(balancers, PATIENCE) as send:
+        found = {outcome(send, "POST", "http://web/") for _ in range(2)}
+
+    assert (({200}, "") if fault == "stream" else ({200, "error"}, "a")) == (
+        found,
+        ejected(balancers),
+    )
+    assert not any(one.in_flight for one in balancers["web"].statistics())
+
+
+def test_an_instance_that_answers_with_errors_is_ejected(adapter, balancers, provide):
+    """It takes several errors, while the other instance has none."""
+    provide("a", 500)
+    provide("b")
+    with adapter(balancers) as send:
+        found = [outcome(send, "GET", "http://web/") for _ in range(30)]
+
+    assert 5 <= found.count(500) <= 8
+    assert "a" == ejected(balancers)
+
+
+def test_a_request_that_crashes_every_instance_has_three_attempts(adapter, balancers, provide):
+    """The library adds no retries of its own, and the instances are not to blame."""
+    servers = [provide(name, "silence") for name in "abcdefg"]
+    with adapter(balancers) as send, pytest.raises(ERRORS, match="it has had its 3 attempts"):
+        send("GET", "http://web/")
+
+    assert (3, "") == (sum(len(one.seen) for one in servers), ejected(balancers))
+
+
+def test_an_error_says_why_the_request_is_not_repeated(adapter, balancers, provide):
+    """It names the service, the reason, and what happened at the instance."""
+    provide("a", "silence")
     with adapter(balancers) as send, pytest.raises(ERRORS) as raised:
         send("POST", "http://web/", b"text")
 
-    assert (1, 0) == (len(b.seen), len(c.seen))
-    raised.match(r"service 'web' failed, .* it may have been carried out: .*/a at .*/b at ")
+    raised.match(r"service 'web' failed, .* it may have been carried out: .*/a at ")
 
 
-@pytest.mark.parametrize(("method", "status"), [("GET", 500), ("GET", 404), ("POST", 503)])
-def test_other_answers_reach_the_caller(adapter, balancers, provide, method, status):
-    """Another instance would give the same answer, or would carry out the request again."""
-    provide("a", status)
-    provide("b")
+def test_the_proxy_of_the_environment_is_for_other_hosts(
+    adapter, balancers, provide, serve, monkeypatch
+):
+    """`NO_PROXY` holds too."""
+    a, proxy = provide("a"), serve("proxy")
+    monkeypatch.setenv("HTTP_PROXY", f"http://127.0.0.1:{proxy.server_port}")
+    monkeypatch.setenv("NO_PROXY", "example.org, localhost")
+    urls = ["web", f"localhost:{a.server_port}", f"127.0.0.1:{a.server_port}"]
     with adapter(balancers) as send:
-        assert (status, "a") == send(method, "http://web/")
+        assert ["a", "a", "proxy"] == [send("GET", f"http://{url}/")[1] for url in urls]
+
+
+def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, provide, serve):
+    """That URL has the instance's address, and the path; a trace sees the same one."""
+    a, proxy = provide("a"), serve("proxy")
+    with adapter(balancers, proxy=f"http://127.0.0.1:{proxy.server_port}") as send:
+        send("GET", "http://web/x?q=1")
+
+    assert [("GET", "web", f"http://127.0.0.1:{a.server_port}/x?q=1", b"")] == proxy.seen
+
+
+def test_connections_are_reused_until_their_instance_leaves(adapter, agent, balancers, provide):
+    """There are more instances than the idle connections that httpx keeps by default."""
+    first, *others = servers = [provide(f"i{number}") for number in range(24)]
+    with adapter(balancers) as send:
+        for _ in range(2 * len(servers)):
+            send("GET", "http://web/")
+        assert {(2, 1)} == {(len(one.seen), len(one.opened)) for one in servers}
+
+        agent.deregister(first.name)
+        wait_until(lambda: first.closed)
+        assert not any(one.closed for one in others)
+
+
+def test_a_response_outlasts_its_instance(agent, balancers, provide):
+    """The connection is closed only after the body."""
+    a = provide("a" * 10)
+    a.name *= 200_000
+    with httpx.Client(transport=Transport(balancers)) as http:
+        with http.stream("GET", "http://web/") as response:
+            agent.deregister("a" * 10)
+            wait_until(lambda: not balancers["web"].statistics())
+            assert a.name.encode() == response.read()
+        wait_until(lambda: a.closed)
+
+
+def test_the_limit_of_httpx_is_for_all_instances_together(balancers, provide):
+    """A response that is open keeps its connection."""
+    provide("a", "stream")
+    provide("b", "stream")
+    transport = Transport(balancers, limits=httpx.Limits(max_connections=1))
+    with httpx.Client(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0.01)) as http:
+        with http.stream("GET", "http://web/"), pytest.raises(httpx.PoolTimeout):
+            http.get("http://web/")
+        assert http.get("http://web/").is_success
+
+
+async def test_the_limit_of_httpx_holds_with_trio(balancers, provide):
+    """A wait for a connection counts against no instance."""
+    provide("a", "stream")
+    provide("b", "stream")
+    transport = AsyncTransport(balancers, limits=httpx.Limits(max_connections=1))
+    timeout = httpx.Timeout(PATIENCE, pool=0.01)
+    async with httpx.AsyncClient(transport=transport, timeout=timeout) as http:
+        async with http.stream("GET", "http://web/"):
+            with pytest.raises(httpx.PoolTimeout):
+                await http.get("http://web/")
+        assert (await http.get("http://web/")).is_success
+    assert not ejected(balancers)
+
+
+def test_a_transport_for_the_other_httpx_names_the_right_one(balancers):
+    """Their classes look alike."""
+    with (
+        httpx2.Client(transport=Transport(balancers)) as http,  # type: ignore[arg-type]
+        pytest.raises(TypeError, match=r"import it from catalog\.balancer\.httpx2"),
+    ):
+        http.get("http://web/")
 
 
 def test_requests_with_one_key_stay_with_one_instance(adapter, balancers, provide):
@@ -138,7 +313,7 @@ def test_a_service_without_instances_is_a_connection_error(adapter, balancers):
 
 
 def test_https_verifies_the_name_of_the_service(adapter, balancers, provide, tmp_path):
-    """A certificate for the instance's address, or for another service, is not enough."""
+    """A certificate for its address or another service is not enough. Nothing is sent then."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     servers = {}
@@ -148,7 +323,7 @@ def test_https_verifies_the_name_of_the_service(adapter, balancers, provide, tmp
         servers[name] = provide(name, tls=tls)
 
     with adapter(balancers, ca=str(tmp_path / "ca.pem")) as send:
-        assert (200, "b") == send("GET", "https://web/")
+        assert {(200, "b")} == {send("POST", "https://web/") for _ in range(3)}
 
     assert [] == servers["a"].seen
 

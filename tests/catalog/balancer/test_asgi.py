@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import threading
 from contextlib import contextmanager
 
 import pytest
@@ -38,7 +39,7 @@ def serving(app):
     with event_loop() as run:
         task = run(start())
         try:
-            yield
+            yield task.get_loop()
         finally:
             run(stop(task))
 
@@ -65,6 +66,34 @@ def test_the_registration_outlives_its_agent(port, unused_address):
         for _ in range(2):
             with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
                 wait_until(lambda: agent.lookup("web").instances)
+
+
+def test_containers_with_the_same_port_are_different_instances(agent, port):
+    """Each has an address of its own."""
+    with (
+        serving(
+            Registered(nothing, Service("web", address="127.0.0.1", port=port), agent=agent.address)
+        ),
+        serving(
+            Registered(nothing, Service("web", address="localhost", port=port), agent=agent.address)
+        ),
+    ):
+        wait_until(lambda: len(agent.lookup("web").instances) == 2)
+
+
+@pytest.mark.long
+def test_a_frozen_application_is_critical_until_it_runs_again(agent, port):
+    """The thread that sends the heartbeats is not frozen."""
+    thawed = threading.Event()
+    service = Service("web", port=port, checks=[TtlCheck(1.0)])
+    with serving(Registered(nothing, service, agent=agent.address)) as loop:
+        wait_until(lambda: agent.lookup("web").instances)
+        loop.call_soon_threadsafe(thawed.wait)
+        try:
+            wait_until(lambda: not agent.lookup("web").instances)
+        finally:
+            thawed.set()
+        wait_until(lambda: agent.lookup("web").instances)
 
 
 def test_a_provider_without_permission_says_so(port, caplog):

@@ -4,17 +4,28 @@ import os
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from uuid import uuid4
 
 import pytest
 import trio
 from attrs import evolve
 
-from catalog import STANDARD, AgentConfig, ConfigError, Service, Trust, TtlCheck, blocking
+from catalog import (
+    STANDARD,
+    AccessConfig,
+    AgentConfig,
+    ConfigError,
+    Service,
+    Trust,
+    TtlCheck,
+    blocking,
+)
 from catalog.api import ScopedCatalog
 from catalog.balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog.balancer.connection import AgentAccess
 from catalog.balancer.discovery import follow_service
+from catalog.features.local.registrar import Registrar
 from catalog.testing import open_cluster
 from catalog.wan.requests import Datacenters
 from tests.catalog.balancer.conftest import PATIENCE, wait_until
@@ -100,6 +111,63 @@ def test_another_data_centre_stands_in():
             wait_until(lambda: port_of(web) == 82)
             home.register(Service("web", port=81))
             wait_until(lambda: port_of(web) == 81)
+            assert 82 == port_of(balancers.for_host("web.service.AWAY.consul"))
+            assert 81 == port_of(balancers.for_host("web.service.home.dc.consul"))
+
+
+def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
+    """A tag may have dots, and the case is ignored, also in the names of the settings."""
+    agent.register(Service("Web", id="a", port=81, tags=["V1.0"]))
+    agent.register(Service("Web", id="b", port=82, tags=["v2"]))
+    settings = {"WEB": evolve(PATIENT, policy="round_robin")}
+    with Balancers(agent.address, services=settings) as balancers:
+
+        def ports(host):
+            balancer = balancers.for_host(host)
+            return balancer and {port_of(balancer) for _ in range(2)}
+
+        assert balancers["wEb"] is balancers.for_host("web.service.consul.")
+        assert "round_robin" == balancers["web"].config.policy
+        assert {81, 82} == ports("web") == ports("_web._tcp.service.consul")
+        assert {81} == ports("v1.0.web.service.consul")
+        assert {82} == ports("V2.web.service.consul") == ports("_web._v2.service.consul")
+        assert ports("service.node.consul") is ports("web.service.example.com") is None
+
+
+@pytest.mark.long
+def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent():
+    """The agent has one because another worker has followed the service."""
+    with ExitStack() as servers:
+        server = servers.enter_context(blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")))
+        server.register(Service("web", port=81))
+        config = AgentConfig("app", bind="127.0.0.1:0", join=[server.address])
+        with blocking.open_catalog(config) as agent:
+            with Balancers(agent.address, config=PATIENT) as old:
+                assert 81 == port_of(old["web"])
+                copies = agent.inner.part(Registrar)._cache._copies
+                wait_until(lambda: any(one.subscription.known for one in list(copies.values())))
+            servers.close()
+            with Balancers(agent.address, config=PATIENT) as new:
+                assert 81 == port_of(new["web"])
+
+
+@pytest.mark.long
+def test_a_rotated_token_file_is_read_again(monkeypatch, tmp_path):
+    """The old token does not exist any more."""
+    secret, file = str(uuid4()), tmp_path / "token"
+    acl = AccessConfig(enabled=True, default_policy="deny", initial_management=secret, agent=secret)
+    file.write_text(str(uuid4()))
+    monkeypatch.setenv("CATALOG_TOKEN_FILE", str(file))
+    with (
+        blocking.open_catalog(evolve(AgentConfig.dev(bind="127.0.0.1:0"), acl=acl)) as agent,
+        blocking.connect(agent.address, token=secret) as admin,
+        Balancers(agent.address, config=PATIENT) as balancers,
+    ):
+        agent.wait_leader()
+        admin.register(Service("web", port=81))
+        wait_until(lambda: "cannot be read" in balancers["web"].outage)
+        file.write_text(secret)
+        assert 81 == port_of(balancers["web"])
 
 
 @pytest.mark.long
@@ -112,6 +180,7 @@ def test_a_forked_worker_follows_the_registry_itself(agent):
             child = os.fork()
         if not child:
             try:
+                assert balancers["web"].endpoints, "it begins with the list of its parent"
                 wait_until(lambda: port_of(balancers["web"]) == 82)
                 os._exit(0)
             finally:

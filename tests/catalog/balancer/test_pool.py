@@ -8,7 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from catalog.balancer import BalancerConfig, Endpoint, Pool
+from benchmarks.balancer_simulation import SCENARIOS, simulate
+from catalog.balancer import BalancerConfig, Endpoint, Failure, Pool
 
 WEIGHTS = st.lists(st.integers(1, 5), min_size=1, max_size=6)
 POLICIES = ["round_robin", "least_loaded"]
@@ -37,6 +38,114 @@ def send(pool, count, *, now=0.0, failing=(), key=None):
         pool.finish(attempt, now=now, failure="refused" if name in failing else "")
         names[name] += 1
     return names
+
+
+def answer(pool, count, errors, *, kind=Failure.SERVER_ERROR, latency=lambda _: 0.05):
+    """Send a request each 10 ms. Errors come at once, at these rates by instance; count by it."""
+    names, running, random = Counter(), [], Random(2)
+    for number in range(count):
+        now = number / 100
+        for ends, attempt in [one for one in running if one[0] <= now]:
+            running.remove((ends, attempt))
+            pool.finish(attempt, now=ends)
+        attempt = pool.start(now=now)
+        name = attempt.endpoint.name
+        names[name] += 1
+        if random.random() < errors.get(name, 0):
+            pool.finish(attempt, now=now, failure="an error", kind=kind)
+        else:
+            running.append((now + latency(name), attempt))
+    return names
+
+
+def ejected(pool):
+    return "".join(one.endpoint.name for one in pool.statistics() if one.ejected)
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("rate", [1, 0.3])
+def test_an_instance_with_more_errors_than_the_others_gets_few_requests(policy, rate):
+    """Its errors are quick, and with a rate of 30 % it passes most probes."""
+    assert answer(pool_of(*"abc", policy=policy), 6000, {"a": rate})["a"] < 400
+
+
+def test_quick_refusals_attract_no_requests():
+    """Status 404 or 429 ejects no instance, and does not make it look fast or idle either."""
+    pool = pool_of(*"abc")
+
+    assert 900 < answer(pool, 3000, {"a": 1}, kind=Failure.CLIENT_ERROR)["a"] <= 1005
+    assert (None, False) == (pool.statistics()[0].latency, pool.statistics()[0].ejected)
+
+
+def test_answers_eject_at_most_half_of_the_instances():
+    """That also holds when instances leave. Those that stay in use get no more than their share."""
+    pool = pool_of(*"abcdef", ejection=600, ejection_max=600)
+
+    assert answer(pool, 3000, dict.fromkeys("abcd", 1))["e"] > 900
+    assert 3 == len(ejected(pool))
+    pool.update(map(endpoint, "abcd"))
+    assert 2 == len(ejected(pool))
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("rate", [1, 0.5, 0.05])
+def test_an_error_that_all_instances_give_ejects_none(policy, rate):
+    """It begins after a time without errors."""
+    pool = pool_of(*"abc", policy=policy, ejection=600, ejection_max=600)
+    send(pool, 500)
+    answer(pool, 3000, dict.fromkeys("abc", rate))
+
+    assert "" == ejected(pool)
+
+
+def test_an_ejection_ends_when_the_others_give_the_same_error():
+    """The first instance has only met the cause earlier."""
+    pool = pool_of(*"abc", ejection=600, ejection_max=600)
+    answer(pool, 100, {"a": 1})
+    assert "a" == ejected(pool)
+
+    answer(pool, 14, dict.fromkeys("abc", 1))
+    assert "" == ejected(pool)
+
+
+def test_errors_of_the_only_near_instance_bring_the_reserve_into_use():
+    """The reserve has no results with which they could be compared."""
+    pool = pool_of("near", endpoint("far", priority=1))
+
+    assert {"near": 5, "far": 45} == answer(pool, 50, {"near": 1})
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("latency", [0.005, 0.025, 0.5])
+def test_a_canary_gets_its_share_at_any_speed(policy, latency):
+    """It has a tenth of the weight."""
+    pool = weighted([3, 3, 3, 1], policy=policy)
+    names = answer(pool, 2000, {}, latency=lambda name: latency if name == "3" else 0.05)
+
+    assert 200 == pytest.approx(names["3"], abs=2)
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("weights", [[1, 1, 1, 1], [1, 3]])
+def test_consumers_that_start_together_spread_their_first_requests(policy, weights):
+    """They follow the weights."""
+    first = Counter()
+    for seed in range(400):
+        pool = Pool("web", BalancerConfig(policy=policy), Random(seed))
+        pool.update(endpoint(str(n), weight=one) for n, one in enumerate(weights))
+        first += send(pool, 1)
+
+    assert 100 == pytest.approx(first["0"], abs=30)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_no_more_requests_fail_than_with_plain_round_robin(scenario):
+    """Under overload the policy `round_robin` is the same but for chance."""
+    failed = simulate(scenario)
+
+    assert failed["least_loaded"] <= failed["plain"]
+    assert failed["round_robin"] <= 1.02 * failed["plain"]
 
 
 @given(WEIGHTS)

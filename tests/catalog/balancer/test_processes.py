@@ -1,4 +1,4 @@
-"""Real uvicorn processes under constant load from all adapters, while they die and are replaced."""
+"""Real web servers under constant load from all adapters, while they die and are replaced."""
 
 import itertools
 import os
@@ -7,10 +7,12 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import httpx
 import pytest
 
 from catalog import AgentConfig, blocking
@@ -27,11 +29,16 @@ def start(tmp_path):
     """Start a provider; return its process and its port."""
     processes = []
 
-    def start(agent, *flags):
+    def start(agent, *flags, server="uvicorn"):
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
-        line = [sys.executable, "-m", "uvicorn", "--factory", "provider:app", "--log-level=warning"]
-        line += [f"--port={port}", f"--app-dir={Path(__file__).parent}", *flags]
+        here = Path(__file__).parent
+        line = [sys.executable, "-m", server, "--log-level=warning", *flags]
+        if server == "uvicorn":
+            line += ["--factory", "provider:app", f"--port={port}", f"--app-dir={here}"]
+        else:
+            line += ["provider:app()", f"--bind=127.0.0.1:{port}", f"--pythonpath={here}"]
+            line += ["--worker-class=uvicorn.workers.UvicornWorker"]
         settings = {"CATALOG_AGENT": agent, "PORT": str(port), "POSTS": str(tmp_path / "posts")}
         processes.append(subprocess.Popen(line, env=os.environ | settings, start_new_session=True))
         return processes[-1], port
@@ -53,12 +60,12 @@ class Load:
         self.stop = threading.Event()
 
     @contextmanager
-    def running(self, agent):
+    def running(self, agent, timeout=TIMEOUT):
         with ExitStack() as stack:
             for adapter in ADAPTERS:
                 config = BalancerConfig(policy="round_robin", wait=PATIENCE)
                 balancers = stack.enter_context(Balancers(agent, config=config))
-                send = stack.enter_context(adapter(balancers, TIMEOUT))
+                send = stack.enter_context(adapter(balancers, timeout))
                 for method in self.errors:
                     thread = threading.Thread(target=self.call, args=[adapter, send, method])
                     thread.start()
@@ -115,6 +122,67 @@ def test_no_idempotent_request_fails_and_no_other_is_sent_twice(start, tmp_path)
     posts = (tmp_path / "posts").read_text().split()
     assert [] == load.errors["GET"]
     assert len(posts) == len(set(posts))
+
+
+def workers_at(port):
+    """Return the process IDs of the workers that answer a few new connections."""
+    found = set()
+    with httpx.Client(headers={"Connection": "close"}, timeout=PATIENCE, verify=False) as http:
+        for _ in range(10):
+            found.add(int(http.get(f"http://127.0.0.1:{port}/worker").text))
+    return found
+
+
+def is_running(process_id):
+    with suppress(ProcessLookupError):
+        os.kill(process_id, 0)
+        return True
+    return False
+
+
+@pytest.mark.parametrize("server", ["uvicorn", "gunicorn"])
+def test_ten_deployments_lose_no_request(start, agent, tmp_path, server):
+    """A server with two workers is reloaded, loses a worker, or is stopped and replaced."""
+    load = Load()
+    (process, port), (_, other) = (
+        start(agent.address, "--workers=2", server=server),
+        start(agent.address),
+    )
+    with load.running(agent.address, PATIENCE):
+        load.wait_answers(port, other)
+        for step in 2 * ["reload", "worker", "reload", "process", "group"]:
+            old = workers_at(port)
+            if step == "reload":
+                process.send_signal(signal.SIGHUP)
+            elif step == "worker":
+                old = {old.pop()}
+                os.kill(*old, signal.SIGTERM)
+            else:
+                (os.killpg if step == "group" else os.kill)(process.pid, signal.SIGTERM)
+                stopped, (process, port) = (
+                    process,
+                    start(agent.address, "--workers=2", server=server),
+                )
+                stopped.wait()
+            wait_until(lambda old=old: not any(map(is_running, old)))
+            load.wait_answers(port)
+            assert {"GET": [], "POST": []} == load.errors, step
+
+    posts = (tmp_path / "posts").read_text().split()
+    assert len(posts) == len(set(posts))
+
+
+def test_a_second_sigterm_does_not_end_the_draining(start, agent, monkeypatch):
+    """A worker gets one with its process group, and one from its master."""
+    monkeypatch.setenv("DRAIN", "600")
+    server, port = start(agent.address)
+    wait_until(lambda: agent.lookup("web").instances)
+    server.terminate()
+    wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+    server.terminate()
+    time.sleep(1.0)
+
+    assert "close" == httpx.get(f"http://127.0.0.1:{port}/").headers["Connection"]
 
 
 def test_the_workers_of_a_server_are_one_instance(start, agent):

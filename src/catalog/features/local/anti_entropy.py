@@ -12,6 +12,8 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from hmac import compare_digest
+from itertools import takewhile
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
@@ -69,6 +71,9 @@ RETURN_SECONDS: Final = 10.0
 """The time after its start in which an agent waits for programs to register again."""
 RECONNECT_SECONDS: Final = 1.0
 """The time after its start in which the programs that are running find an agent again."""
+ORPHAN_SECONDS: Final = 0.1
+"""The time after which a service without owners is critical. The end of a `Hold` may just precede
+a deregistration, or the end of this agent."""
 
 
 class Publisher(Protocol):
@@ -134,6 +139,8 @@ class AntiEntropy:
         self._checks_wakeup = trio.Event()
         self._holds: Counter[tuple[str, str]] = Counter()
         """The number of open `Hold` requests by service ID and owner."""
+        self._orphans: dict[str, float] = {}
+        """The times at which services that have lost their last owner become critical, in order."""
         self._returning = () if files is None else files.saved.others
         self._inherited = set(() if files is None else files.saved.owners)
         """The services that had owners before the restart, until these have had time to return."""
@@ -154,13 +161,13 @@ class AntiEntropy:
         if self._publisher is not None:
             service = self._publisher.admit(service)
         before = local.registrations.get(service.id) or Registration()
-        if request.owner and request.owner == before.owner and before.service is not None:
-            service = evolve(service, terminating=before.service.terminating)
         if service is not request.service:
             request = evolve(request, service=service)
+        service = local.as_registered(service)
         if request.owner and request.owner < before.owner and self._may_be_held(before):
             before.claims[request.owner] = request
-            return self._index
+            if before.vacated is None:
+                return self._index
         if (known := before.service) is not None:
             before = evolve(before)  # a copy, to undo a refusal
         elif not is_host_name(service.name):
@@ -171,10 +178,13 @@ class AntiEntropy:
         if known == service or service.enable_tag_override:
             self._read_again = True  # the catalog's entry may have changed
         self._define(request)
+        displaced = self._displace_others(request, known)
         try:
             with self._tokens.registering(service.id):
                 return await self._publish(service.id)
         except (Refused, ProtocolError, PermissionDenied):
+            for key in displaced & local.registrations.keys():
+                self._vacate(key, None)
             if local.service(service.id) == service:
                 local.registrations[service.id].claims.pop(request.owner, None)
                 if known is not None:
@@ -184,8 +194,9 @@ class AntiEntropy:
                     )
                     local.registrations[service.id].retagged = before.retagged
                     local.registrations[service.id].accepted = before.accepted
+                    local.vacate(service.id, before.vacated and before.vacated.output)
                 else:
-                    local.deregister(service.id)
+                    local.deregister(service.id, may_return=True)
                 self._registrations_changed(service.id)
                 await self._disk.save()
             raise
@@ -214,7 +225,7 @@ class AntiEntropy:
         if known is not None and request.owner:
             self._end_claim(request.service_id, request.owner)
         if known is None or not request.owner or self._was_last(known, request.owner):
-            self.local.deregister(request.service_id)
+            self.local.deregister(request.service_id, may_return=bool(request.owner))
         return await self._publish(request.service_id)
 
     def _may_be_held(self, known: Registration) -> bool:
@@ -237,7 +248,7 @@ class AntiEntropy:
         self.local.register(
             service, now=now, token=request.acl_token, keep=request.keep, owner=owner
         )
-        before.accepted |= before.replaced.pop(owner, None) == service
+        before.accepted |= before.replaced.pop(owner, None) == self.local.as_registered(service)
         # An owner repeats its request after each lost connection, which must not undo an override.
         if known is not None and (known.tags != service.tags or not owner):
             self.local.registrations[service.id].retagged = True
@@ -258,6 +269,49 @@ class AntiEntropy:
                 self._define(known.claims[max(known.claims)])
             self._registrations_changed(service_id)
             self._wakeup.set()
+        elif known.owner and not known.claims:
+            self._orphans.pop(service_id, None)
+            self._orphans[service_id] = trio.current_time() + ORPHAN_SECONDS
+            self._deadlines_changed()
+
+    def _vacate_orphans(self, now: float) -> None:
+        """Make the services critical whose last owner has ended without a deregistration."""
+        for key in list(takewhile(lambda key: self._orphans[key] <= now, self._orphans)):
+            del self._orphans[key]
+            known = self.local.registrations.get(key)
+            if known is None or not known.owner or known.claims or known.vacated:
+                continue
+            if not any(held == key for held, _ in self._holds):
+                self._vacate(key, "the process that registered it has ended")
+
+    def _displace_others(self, request: Register, known: Service | None) -> set[str]:
+        """Make the services critical whose address an owner has just taken; return their IDs.
+
+        One process may serve several names at a port. A token displaces only what it registered.
+        """
+        service = request.service
+        if not request.owner or (
+            known and (known.address, known.port) == (service.address, service.port)
+        ):
+            return set()
+        process = request.owner.rpartition("-")[2]
+        displaced = {
+            key
+            for key, other in self.local.sharing_address(service).items()
+            if not other.vacated
+            and compare_digest(other.token.encode(), request.acl_token.encode())
+            and all(owner.rpartition("-")[2] != process for owner in other.claims)
+        }
+        for key in displaced:
+            self._vacate(key, f"service {service.name!r} has taken its address and port")
+        return displaced
+
+    def _vacate(self, key: str, reason: str | None) -> None:
+        if reason is not None:
+            log.warning("%s is critical: %s", key, reason)
+        self.local.vacate(key, reason)
+        self._registrations_changed(key)
+        self._wakeup.set()
 
     @answers(Drain)
     async def drain(self, request: Drain) -> int:
@@ -402,13 +456,18 @@ class AntiEntropy:
             if trio.current_time() >= forget_at:
                 self.local.forget_results()
                 forget_at = inf
+            self._vacate_orphans(trio.current_time())
             await self._expire(trio.current_time())
-            with trio.move_on_at(min(self.local.deadline, forget_at)) as self._next_expiry:
+            with trio.move_on_at(min(self._deadline, forget_at)) as self._next_expiry:
                 await trio.sleep_forever()
 
+    @property
+    def _deadline(self) -> float:
+        return min(self.local.deadline, next(iter(self._orphans.values()), inf))
+
     def _deadlines_changed(self) -> None:
-        if self.local.deadline < self._next_expiry.deadline:  # noqa: PLR1730 - setting is slow
-            self._next_expiry.deadline = self.local.deadline
+        if self._deadline < self._next_expiry.deadline:  # noqa: PLR1730 - setting is slow
+            self._next_expiry.deadline = self._deadline
 
     async def follow(self, agents: KnownAgents) -> None:
         """Compare everything soon after a server has joined: it may lack what others had."""

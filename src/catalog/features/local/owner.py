@@ -8,6 +8,7 @@ restarted, so the program registers again.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -34,12 +35,14 @@ REGISTER_PAUSE_SECONDS = (0.25, 5.0)
 """The first and the longest pause between attempts to register again."""
 HOLD_PAUSE_SECONDS = (0.25, 0.5)
 """The range of the pause after a registration has lost its connection to the agent."""
+PROGRAM = uuid4().hex[:8]
+"""With the process ID it names this process, also among containers."""
 
 
 @asynccontextmanager
 async def open_registration(registry: Registry, service: Service) -> AsyncIterator[int]:
     """Register a service until the block ends; yield the index at which the catalog has it."""
-    owner = f"{time_ns():020}-{uuid4().hex[:8]}"
+    owner = f"{time_ns():020}-{uuid4().hex[:8]}-{PROGRAM}.{os.getpid()}"
     request = Register(service, keep=registry.is_remote, owner=owner)
     refused = False
     try:

@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 REGISTRATIONS: Final = "registrations"
 RESULTS: Final = "checks"
-MAGIC: Final = b"catalog registrations 1\n"
+MAGIC: Final = b"catalog registrations 2\n"
 DIGEST_BYTES: Final = 16
 SAVE_SECONDS: Final = 5.0
 """Time between two writes of check results; after a crash they may be this much older."""
@@ -72,6 +72,10 @@ class SavedRegistrations:
     """See `Registration.token`; by service ID."""
     accepted: tuple[str, ...] = ()
     """The IDs of the services with a token that are `Registration.accepted`."""
+    drained: tuple[str, ...] = ()
+    """The IDs of the services that an operator has drained."""
+    vacated: Mapping[str, str] = field(factory=dict, hash=False)
+    """See `Registration.vacated`; the reasons by service ID."""
 
 
 @frozen

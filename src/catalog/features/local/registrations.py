@@ -3,7 +3,11 @@
 This record is authoritative: `catalog.features.local.anti_entropy` makes the catalog agree with it.
 
 A check belongs to a service or to the node. It is part of its service's definition, or it was
-registered separately. Maintenance mode is a critical check without a probe.
+registered separately. Maintenance mode is a critical check without a probe. So is the mark of a
+service that has *vacated* its address: its last owner has died, or another service has taken it.
+
+Draining and maintenance belong to the operator. They outlast each registration, and also a time in
+which the service has no owner, as during the reload of a web server.
 """
 
 from __future__ import annotations
@@ -34,6 +38,10 @@ NODE = ""
 SERVICE_MAINTENANCE = "_service_maintenance:"
 NODE_MAINTENANCE = "_node_maintenance"
 """IDs of maintenance checks, as in Consul; the first is a prefix."""
+SERVICE_VACATED = "_service_vacated:"
+"""The prefix of the check that makes a service critical which no longer has its address."""
+ABSENT_MAX = 1024
+"""The absent services whose draining or maintenance is remembered; the oldest is forgotten."""
 
 
 @define
@@ -47,6 +55,8 @@ class Registration:
     separate: dict[str, None] = Factory(dict)
     """IDs of the checks that are not part of the service's definition."""
     maintenance: CheckState | None = None
+    vacated: CheckState | None = None
+    """Set while the service is known not to listen at its address; a registration ends that."""
     keep: bool = True
     """True if the registration is kept on disk."""
     owner: str = ""
@@ -72,12 +82,15 @@ class Registration:
         )
 
     @property
+    def marks(self) -> list[CheckState]:
+        """The critical checks that nothing runs."""
+        return [one for one in (self.maintenance, self.vacated) if one is not None]
+
+    @property
     def states(self) -> dict[str, CheckState]:
-        """The state of each check by ID, maintenance included."""
+        """The state of each check by ID, with the `marks`."""
         states = {check_id: run.state for check_id, run in self.runs.items()}
-        if self.maintenance is not None:
-            states[self.maintenance.id] = self.maintenance
-        return states
+        return states | {one.id: one for one in self.marks}
 
 
 class LocalState:
@@ -105,7 +118,9 @@ class LocalState:
         self._results: Mapping[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
         self._maintained: dict[str, str] = {}
-        """The reasons of maintenance from before the restart, by service ID."""
+        """The reasons of maintenance of services that are absent, by ID."""
+        self._drained: dict[str, None] = {}
+        """The IDs of the services that an operator has drained, also of absent ones."""
 
     # Reading.
 
@@ -161,9 +176,27 @@ class LocalState:
         found = []
         for one in self.registrations.values():
             found += [LocalCheck(run.state, run.check, one.service) for run in one.runs.values()]
-            if one.maintenance is not None:
-                found.append(LocalCheck(one.maintenance, None, one.service))
+            found += [LocalCheck(mark, None, one.service) for mark in one.marks]
         return tuple(sorted(found, key=lambda one: one.state.id))
+
+    def as_registered(self, service: Service) -> Service:
+        """Return a definition as `register` stores it: a drained service stays drained."""
+        is_changed = service.id in self._drained and not service.terminating
+        return evolve_unchecked(service, terminating=True) if is_changed else service
+
+    def sharing_address(self, service: Service) -> dict[str, Registration]:
+        """Return the services of other names that have the address and the port of this one."""
+
+        def place(one: Service) -> tuple[str, int]:
+            return one.address or self.node.address, one.port
+
+        return {
+            key: self.registrations[key]
+            for key, one in self.services.items()
+            if one.port
+            and place(one) == place(service)
+            and one.name.lower() != service.name.lower()
+        }
 
     # Services.
 
@@ -194,6 +227,7 @@ class LocalState:
                 f"the leader registers {SERVERS!r} for each server; nothing changed: choose "
                 f"another ID"
             )
+        service = self.as_registered(service)
         checks = service.named_checks()
         for check_id in checks:
             self._refuse_taken(check_id, service.id)
@@ -207,17 +241,29 @@ class LocalState:
         for check_id, check in checks.items():
             known.separate.pop(check_id, None)
             self._begin(service.id, check_id, check, now=now)
+        self.vacate(service.id, None)
         if service.id in self._maintained:
             self.maintain(service.id, self._maintained.pop(service.id))
         self._note_change(service.id)
 
-    def deregister(self, service_id: str) -> None:
-        """Remove a service with all its checks; raise `NotRegistered` if there is none."""
+    def deregister(self, service_id: str, *, may_return: bool = False) -> None:
+        """Remove a service with all its checks; raise `NotRegistered` if there is none.
+
+        With `may_return` its draining and its maintenance apply to its next registration.
+        """
         removed = self._registered(service_id)
+        if not may_return:
+            self._drained.pop(service_id, None)
+        elif removed.maintenance is not None:
+            self._maintained[service_id] = removed.maintenance.notes
+        self.vacate(service_id, None)
         for check_id in list(removed.runs):
             self._remove_run(removed, check_id)
         self._set_maintenance(removed, None)
         del self.registrations[service_id]
+        for remembered in (self._maintained, self._drained):
+            for key in [key for key in remembered if key not in self.registrations][:-ABSENT_MAX]:
+                del remembered[key]
         self._note_change(service_id)
 
     def drain(self, service_id: str, *, terminating: bool) -> None:
@@ -225,6 +271,22 @@ class LocalState:
         found = self._registered(service_id)
         assert found.service is not None, "it is not the node"
         found.service = evolve_unchecked(found.service, terminating=terminating)
+        self._drained.pop(service_id, None)
+        if terminating:
+            self._drained[service_id] = None
+        self._note_change(service_id)
+
+    def vacate(self, service_id: str, reason: str | None) -> None:
+        """Make a service critical that no longer listens at its address; `None`: undo that."""
+        found, check_id = self._registered(service_id), SERVICE_VACATED + service_id
+        if reason is not None:
+            found.vacated = CheckState(check_id, Status.CRITICAL, reason, "Service Process")
+            self._owners[check_id] = service_id
+        elif found.vacated is not None:
+            found.vacated = None
+            del self._owners[check_id]
+        else:
+            return
         self._note_change(service_id)
 
     # Checks.
@@ -325,7 +387,7 @@ class LocalState:
                 self._status_changed(check_id)
                 expired.append(check_id)
             elif key != NODE:
-                self.deregister(key)
+                self.deregister(key, may_return=True)
                 removed.append(key)
         return [check_id for check_id in expired if check_id in self._owners], removed
 
@@ -348,6 +410,8 @@ class LocalState:
             tuple(sorted(self.registrations.keys() - saved.keys())),
             {key: one.token for key, one in saved.items() if one.token},
             tuple(key for key, one in saved.items() if one.token and one.accepted),
+            tuple(self._drained),
+            {key: one.vacated.output for key, one in saved.items() if one.vacated},
         )
 
     def restore(
@@ -358,12 +422,14 @@ class LocalState:
         Call `forget_results` later: the results are also for services that others register again.
         """
         self._results, self._maintained = results, dict(saved.maintenance)
+        self._drained = dict.fromkeys(saved.drained)
         accepted = set(saved.accepted)
         for service in saved.services:
             with _logged_errors(service.id):
                 owner, token = (one.get(service.id, "") for one in (saved.owners, saved.tokens))
                 self.register(service, now=now, owner=owner, token=token)
                 self.registrations[service.id].accepted = service.id in accepted
+                self.vacate(service.id, saved.vacated.get(service.id))
         for one in saved.checks:
             with _logged_errors(one.check.id):
                 self.register_check(one.check, one.service_id, now=now)
@@ -372,7 +438,7 @@ class LocalState:
 
     def forget_results(self) -> None:
         """Let new checks begin without the results from before the restart."""
-        self._results, self._maintained = {}, {}
+        self._results = {}
 
     def results(self, *, now: float) -> dict[str, CheckResult]:
         """Return the last result of each check, with the seconds for which it is still valid."""
@@ -447,7 +513,8 @@ class LocalState:
             raise ValueError(
                 f"check {check_id!r} belongs to {whose}; nothing changed: choose another check ID"
             )
-        if check_id == GOSSIP_CHECK or check_id.startswith((SERVICE_MAINTENANCE, NODE_MAINTENANCE)):
+        reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_VACATED)
+        if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
             raise ValueError(
                 f"the ID {check_id!r} is reserved; nothing changed: choose another check ID"
             )

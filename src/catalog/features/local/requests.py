@@ -93,9 +93,9 @@ class Register(Request[int]):
     """True if the agent registers the service again after a restart; this needs a `data_dir`."""
     owner: str = field(default="", kw_only=True, validator=check_optional_name)
     """The process that registers the service, as a text that sorts by the time of its first
-    registration. A service may have several owners: it has the definition of the latest one, and
-    stays until each has deregistered it or has lost its `Hold`. Empty: the request acts alone, and
-    the service belongs to no owner afterwards."""
+    registration. The part after its last `-` is the same within a process. A service may have
+    several owners: it has the definition of the latest one, and stays until the last one
+    deregisters it. Empty: the request acts alone, and the service belongs to no owner then."""
 
 
 @request(Answerer.AGENT, needs=_needs_of_service, repeatable=False)
@@ -104,6 +104,7 @@ class Hold(Request[None]):
     """Show that an owner of a service is alive. It lasts until its sender or its connection ends.
 
     The owner then gives way to the others, and does not keep the service when they deregister it.
+    If it was the last one, the service is critical until it is registered again.
     """
 
     service_id: str = field(validator=check_name)
@@ -214,7 +215,7 @@ class LocalCheck:
 
     state: CheckState
     definition: Check | None
-    """`None`: a maintenance check, which nothing runs."""
+    """`None`: a check that nothing runs, such as that for maintenance."""
     service: Service | None
     """`None`: a check of the node."""
 

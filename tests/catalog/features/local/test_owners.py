@@ -11,7 +11,7 @@ import catalog
 from catalog import Service
 from catalog.features.local import anti_entropy
 from catalog.features.local.owner import HOLD_PAUSE_SECONDS
-from catalog.features.local.requests import Deregister, Hold, Register
+from catalog.features.local.requests import Deregister, Drain, Hold, Maintain, Register
 from quorumkit.simulation.scheduling import without_threads
 
 OLD, NEW = Service("web", port=1), Service("web", port=2)
@@ -135,3 +135,78 @@ async def test_an_owner_that_registers_again_does_not_end_the_draining(agent):
     await agent.drain("web")
     await agent.ask(Register(OLD, owner="1"))
     assert [] == await ports(agent)
+
+
+async def test_a_service_is_critical_when_its_last_owner_has_died(agent, eventually, nursery):
+    """It needs no check for that. The next registration brings it back."""
+    first, last = [await nursery.start(own_until_killed, agent.address, OLD, one) for one in "12"]
+    first.cancel()
+    await trio.sleep(2 * anti_entropy.ORPHAN_SECONDS)
+    assert [OLD.port] == await ports(agent)
+
+    last.cancel()
+    await eventually(has(agent))
+    (found,) = (await agent.lookup("web", healthy=False)).instances
+    assert ["the process that registered it has ended"] == [one.output for one in found.checks]
+    async with agent.registered(OLD):
+        assert [OLD.port] == await ports(agent)
+
+
+@pytest.mark.parametrize(
+    ("other", "owner", "left"),
+    [
+        (Service("shop", port=1), "2-there", []),
+        (Service("shop", address="127.0.0.1", port=1), "2-there", []),
+        (Service("shop", address="127.0.0.2", port=1), "2-there", [1]),
+        (Service("shop", port=1), "2-here", [1]),
+        (Service("shop", port=1), "", [1]),
+    ],
+    ids=["port", "address of the node", "other address", "same process", "no owner"],
+)
+async def test_a_service_is_critical_when_another_takes_its_address(agent, other, owner, left):
+    """A process or a configuration file may give one port several names."""
+    await agent.ask(Register(OLD, owner="1-here"))
+    await agent.ask(Register(other, owner=owner))
+    await trio.sleep(0.01)
+    assert left == await ports(agent)
+
+
+async def test_a_token_displaces_no_service_of_another_token(agent):
+    """It may have no permission for that service."""
+    await agent.ask(Register(OLD, owner="1-here", acl_token="web"))
+    await agent.ask(Register(Service("shop", port=1), owner="2-there", acl_token="shop"))
+    await trio.sleep(0.01)
+    assert [OLD.port] == await ports(agent)
+
+
+@pytest.mark.parametrize("order", [Drain, Maintain])
+async def test_only_the_operator_ends_draining_and_maintenance(tmp_path, autojump_clock, order):
+    """They outlast new workers, a time without workers, and a restart of the agent meanwhile."""
+    config = catalog.AgentConfig("a", bind="127.0.0.1:0", serverless=True, data_dir=tmp_path)
+    with without_threads():
+        async with catalog.open_catalog(config) as agent, agent.registered(OLD):
+            await agent.ask(order("web"))
+            async with agent.registered(NEW):
+                assert [] == await ports(agent)
+            assert [] == await ports(agent)
+        async with catalog.open_catalog(config) as agent:
+            await trio.sleep(2 * anti_entropy.RESUME_SECONDS)
+            async with agent.registered(OLD):
+                async with agent.registered(NEW):
+                    assert [] == await ports(agent)
+                    await agent.ask(
+                        Drain("web", False) if order is Drain else Maintain("web", False)
+                    )
+                assert [OLD.port] == await ports(agent)
+
+
+@pytest.mark.parametrize("order", [Drain, Maintain])
+async def test_a_deregistration_by_the_operator_forgets_draining_and_maintenance(agent, order):
+    """A registration alone does not."""
+    await agent.register(OLD)
+    await agent.ask(order("web"))
+    await agent.register(NEW)
+    assert [] == await ports(agent)
+    await agent.deregister("web")
+    await agent.register(NEW)
+    assert [NEW.port] == await ports(agent)
