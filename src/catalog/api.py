@@ -178,7 +178,7 @@ class Catalog(Registry):
         if the token has expired meanwhile.
 
         Leaving takes two seconds at most. If the agent cannot be reached then, or if the last
-        process is killed, the service stays registered: a TTL check with
+        process is killed, the service stays registered, and is critical at once: a TTL check with
         `deregister_critical_after` removes it.
         """
         return open_registration(self, service)

@@ -25,7 +25,7 @@ from catalog.api import ScopedCatalog
 from catalog.balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog.balancer.connection import AgentAccess
 from catalog.balancer.discovery import follow_service
-from catalog.features.local.registrar import Registrar
+from catalog.features.local.cached import LookupCache
 from catalog.testing import open_cluster
 from catalog.wan.requests import Datacenters
 from tests.catalog.balancer.conftest import PATIENCE, wait_until
@@ -135,8 +135,12 @@ def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
 
 
 @pytest.mark.long
-def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent():
+def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent(monkeypatch):
     """The agent has one because another worker has followed the service."""
+    copies, subscribe = [], LookupCache._subscribe
+    monkeypatch.setattr(
+        LookupCache, "_subscribe", lambda *given: copies.append(subscribe(*given)) or copies[-1]
+    )
     with ExitStack() as servers:
         server = servers.enter_context(blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")))
         server.register(Service("web", port=81))
@@ -144,8 +148,7 @@ def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent():
         with blocking.open_catalog(config) as agent:
             with Balancers(agent.address, config=PATIENT) as old:
                 assert 81 == port_of(old["web"])
-                copies = agent.inner.part(Registrar)._cache._copies
-                wait_until(lambda: any(one.subscription.known for one in list(copies.values())))
+                wait_until(lambda: copies and copies[0].known)
             servers.close()
             with Balancers(agent.address, config=PATIENT) as new:
                 assert 81 == port_of(new["web"])
