@@ -243,7 +243,7 @@ def test_progress_is_not_required_without_an_electable_server():
             return new if node.id == "n1" else old
 
     nodes = {name: SimpleNamespace(id=name, **vars(node)) for name in ("n1", "n2", "n3")}
-    nemesis = Knowing(SimpleNamespace(nodes=nodes))
+    nemesis = Knowing(SimpleNamespace(nodes=nodes))  # type: ignore[arg-type]
 
     assert not nemesis._electable({"n1", "n2"})
     assert nemesis._electable({"n2", "n3"})

@@ -555,7 +555,7 @@ class Unsavable:
 
     @command
     def keep(self) -> None:
-        self.things["a"] = object
+        self.things["a"] = object  # type: ignore[assignment]
 
 
 def test_a_state_that_cannot_be_saved_is_found():
@@ -575,6 +575,16 @@ def test_a_state_that_cannot_be_saved_is_found():
     assert "`snapshot` has returned text" in found_in(Text)
     assert re.search(r"LookupError in snapshot, line \d+: not yet", found_in(Broken))
     assert "things" in found_in(Unsavable, lambda client: client.replica.do(Unsavable.keep))
+
+
+def test_the_result_of_a_read_is_a_copy():
+    """Commands that follow do not change it, and changing it does not change the replica."""
+
+    async def spoil(client):
+        await client.propose(b"a 1")
+        (await client.read(lambda store: store.values))["b"] = 2
+
+    simulate(Store, workload=spoil, seeds=[0], seconds=0)
 
 
 def test_a_server_that_stops_fails_the_run():

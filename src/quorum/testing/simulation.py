@@ -198,7 +198,7 @@ def _with_sessions_if_plain(made: Any) -> Any:
 def _reference_machine(make: Callable[[], Any]) -> Iterator[StateMachine]:
     """Yield a state machine like the one that a server runs."""
     made = make()
-    if isinstance(made, StateMachine) or field_names(type(made)) is None:
+    if isinstance(made, StateMachine) or field_names(made.__class__) is None:
         check_usable(made)
         machine = _with_sessions_if_plain(made)
     else:

@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from math import inf
 from random import Random
 from threading import get_ident
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import trio
 from trio.testing import MockClock
@@ -88,7 +88,7 @@ def require_valid(*, seconds: float, **counts: int) -> None:
             raise ValueError(f"{name} is {count}, must be at least 1")
 
 
-def require_factory(make: object) -> None:
+def require_factory(make: Any) -> None:
     """Raise `TypeError` unless this is a class or a function that makes an object for each node."""
     if not callable(make):
         raise TypeError(

@@ -160,7 +160,9 @@ def test_an_expected_error_hides_no_other_one_in_its_group(simulate):
 )
 def test_an_error_of_the_package_that_no_fault_causes_is_not_expected(simulator, error):
     """It is a mistake of the workload."""
-    assert error.__name__ in failure_of(simulator, partial(throw, error("mine")), seconds=2)
+    said = failure_of(simulator, partial(throw, error("mine")), seconds=2)
+
+    assert said.startswith(f"seed 0: Workload: {error.__name__} in throw")
 
 
 def test_a_failure_of_pytest_gets_its_seed(simulate):
@@ -272,6 +274,16 @@ def test_invalid_arguments_are_refused(simulate, monkeypatch):
     monkeypatch.setenv(SEED, "x")
     with pytest.raises(ValueError, match="must be a whole number"):
         simulate(rest)
+
+
+def test_a_wrong_subject_is_refused_with_advice():
+    """A new user may give a command for its feature, or a function for an application."""
+    with pytest.raises(TypeError, match="is not a `Feature`"):
+        catalog.testing.simulate(Put, workload=throw)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="rest is async: give a class"):
+        rumor.testing.simulate(rest, outcome=bool)  # type: ignore[type-var]
+    with pytest.raises(TypeError, match="Total needs the method `async def run"):
+        rumor.testing.simulate(Total, outcome=bool)  # type: ignore[type-var]
 
 
 def test_the_environment_selects_one_seed_and_keeps_the_warnings(simulate, monkeypatch):
