@@ -20,7 +20,6 @@ from quorum.errors import ProposalError, SessionExpired, Stopped
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import OnDisk, StateMachine, check_usable
 from quorum.net.memory import MemoryNetwork
-from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, with_sessions
 from quorum.testing.client import Client, work_once
 from quorum.testing.determinism import opened
@@ -198,8 +197,8 @@ def _with_sessions_if_plain(made: Any) -> Any:
 def _reference_machine(make: Callable[[], Any]) -> Iterator[StateMachine]:
     """Yield a state machine like the one that a server runs."""
     made = make()
-    if isinstance(made, StateMachine) or field_names(made.__class__) is None:
-        check_usable(made)
+    if all(hasattr(type(made), name) for name in ("apply", "snapshot", "restore")):
+        check_usable(made)  # it may have forgotten to inherit
         machine = _with_sessions_if_plain(made)
     else:
         machine = with_sessions(made, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX)
