@@ -15,7 +15,7 @@ the state at this mark durable. Two rules make each crash safe:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -58,6 +58,9 @@ CLOSE_SECONDS_MAX: Final = 10.0
 READERS_MAX: Final = 8
 """Threads for the reads of a machine that allows them beside its commands. Other reads wait."""
 
+WATCHERS_MAX: Final = 2
+"""Watches whose queries run at once in threads. Each write wakes all, and other reads must pass."""
+
 _REPAIR: Final = (
     "Restore the directory as a whole. Or, if a majority of the servers is sound, move it away and "
     "start this server with an empty one"
@@ -83,6 +86,7 @@ class MachineHost:
         self.thread = WorkerThread("state machine") if is_threaded else None
         self._on_disk = machine if isinstance(machine, OnDisk) else None
         self._readers = trio.CapacityLimiter(READERS_MAX)
+        self._watchers = trio.Semaphore(WATCHERS_MAX)
         self._exports = count()
 
     # Start and stop.
@@ -173,6 +177,10 @@ class MachineHost:
             )
         async with self._readers:  # so that commands wait for a bounded number of reads
             return await self.thread.start(function).result()
+
+    def watch_turn(self) -> AbstractAsyncContextManager[None]:
+        """Return the context in which a watch repeats its query."""
+        return nullcontext() if self.thread is None else self._watchers
 
     # Machines on disk.
 

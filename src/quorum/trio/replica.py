@@ -34,7 +34,7 @@ from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
 from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
-from quorum.trio.server import Server, open_server
+from quorum.trio.server import Server, open_server, watch_turn
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims, open_claims
 from quorumkit.nursery import background_tasks
@@ -232,8 +232,9 @@ class Watch(Generic[R]):
     async def __anext__(self) -> R:
         while True:
             await self._server.wait_applied(self._seen + 1)
-            index = self._server.applied_index
-            answer = await self._ask()
+            async with watch_turn(self._server):
+                index = self._server.applied_index
+                answer = await self._ask()
             self._seen = index  # not before, so that a cancelled caller misses nothing
             if self._answers != [answer]:
                 self._answers = [deepcopy(answer)]

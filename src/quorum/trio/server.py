@@ -7,7 +7,7 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from logging import WARNING
 from math import inf
 from pathlib import Path
@@ -382,6 +382,11 @@ def _exchanged(
             addresses[new] = address
     wanted = Members(voters, (), learners, addresses.items(), joining & learners)
     return attrs.evolve(wanted, replacing=replacing.items())
+
+
+def watch_turn(server: Server) -> AbstractAsyncContextManager[None]:
+    """See `MachineHost.watch_turn`."""
+    return server._loop.host.watch_turn()  # noqa: SLF001 - not a part of the public interface
 
 
 async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSnapshot]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 import quorum.blocking
 from quorum import (
@@ -268,3 +269,19 @@ async def test_a_query_that_meets_the_stop_of_its_server_raises_stopped(nursery,
         await replica.look(endless)
     with pytest.raises(Stopped):
         replica.peek(Shop.names)
+
+
+async def test_many_watchers_leave_threads_for_other_reads(nursery, tmp_path):
+    """Their queries take turns, so a read does not wait behind all of them."""
+    cluster = await start_cluster(nursery, tmp_path, names=("ann",))
+    ann, release = cluster.replicas["ann"], threading.Event()
+    await fill(ann, ITEMS[:1])
+    async with trio.open_nursery() as watchers:
+        for _ in range(3 * READERS_MAX):
+            watchers.start_soon(ann.watch(lambda _: release.wait(30)).__anext__)
+        await trio.testing.wait_all_tasks_blocked()
+        try:
+            with trio.fail_after(20):
+                assert ITEMS[:1] == await ann.read(Shop.names)
+        finally:
+            release.set()

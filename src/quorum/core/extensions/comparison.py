@@ -142,7 +142,10 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
                 _differ(state, index, tuple(name for name in others if votes[name]), outvoted=True)
             return
     is_overdue = state.now >= taken + PATIENCE_TIMEOUTS * state.config.election_timeout
-    if others and (is_overdue or states.keys() >= {*members.voters, *members.outgoing}):
+    # The digest of an equal server may be missing; one that was outvoted already proves nothing.
+    is_news = any(name not in comparison.outvoted_peers for name in others)
+    is_complete = states.keys() >= {*members.voters, *members.outgoing}
+    if others and (is_complete or (is_overdue and is_news)):
         _differ(state, index, others, outvoted=False)
 
 

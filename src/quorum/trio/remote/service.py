@@ -6,6 +6,7 @@ Each request is one attempt. The client retries, and its session makes that safe
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from time import perf_counter
 from typing import Any, Final
@@ -35,7 +36,7 @@ from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.trio.calls import encode_call
 from quorum.trio.remote import protocol
 from quorum.trio.remote.methods import find_query
-from quorum.trio.server import Server, open_current_snapshot
+from quorum.trio.server import Server, open_current_snapshot, watch_turn
 from quorumkit.bridge.callers import Facade
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
@@ -199,8 +200,9 @@ class Service:
         deadline = trio.current_time() + seconds
         while True:
             self._check_memory()  # one entry or one barrier wakes many readers
-            index, began = self._server.applied_index, perf_counter()
-            answer = await self._server.look(partial(self._machine.look, ask))
+            async with watch_turn(self._server) if seconds else nullcontext():
+                index, began = self._server.applied_index, perf_counter()
+                answer = await self._server.look(partial(self._machine.look, ask))
             if protocol.digest(answer) != seen:
                 if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
                     self._keep_answer(read_id, answer)

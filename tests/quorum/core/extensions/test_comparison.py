@@ -56,3 +56,14 @@ def test_a_server_keeps_a_limited_number_of_digests(make_group):
     group = elected(make_group, "abc")
     group.step("b", *(Digested(Digest(index, bytes(16))) for index in range(OWN_DIGESTS_MAX + 5)))
     assert 5 == min(group.nodes["b"]._state.comparison.own)
+
+
+def test_a_skipped_digest_does_not_make_the_equal_servers_doubt_their_majority(make_group):
+    """A busy server skips indexes, at which only the outvoted one is left to compare with."""
+    group = elected(make_group, "abc")
+    compare(group, 10, "xxy")
+    for name in "ab":  # the members of this group do not record their disks
+        group.nodes[name]._state.comparison.outvoted_peers = {"c": 0}
+    compare(group, 20, "x-y")
+    group.pass_time(10 * group.config.election_timeout)
+    assert ["c"] == list(compare(group, 21, "---"))

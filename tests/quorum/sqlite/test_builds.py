@@ -1,0 +1,167 @@
+"""All servers apply a command with the same build of SQLite, and can move to a new one."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sqlite3
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import trio
+
+import quorum.blocking
+from quorum import Config, MachineTooOld, Members, Unavailable
+from quorum.cli.app import main
+from quorum.sqlite import calls
+from tests.quorum.sqlite.shop import NAMES, DiskCluster, Shop, ShopWithPrices, start_cluster, until
+
+ROOT = Path(__file__).resolve().parents[3]
+
+OTHER_SQLITE = os.environ.get("QUORUMKIT_OTHER_SQLITE")
+
+
+@pytest.fixture
+async def servers(nursery, autojump_clock, monkeypatch):
+    """A cluster in memory, and a function that starts or restarts its servers with a build."""
+    cluster = DiskCluster(nursery, ShopWithPrices, Members(voters=NAMES), Config())
+
+    async def start(build, *names):
+        monkeypatch.setattr(calls, "own_build", lambda: build)
+        for name in names:
+            if name in cluster.servers:
+                await cluster.stop(name)
+            await cluster.start(name, members=None if name in NAMES else Members())
+
+    return cluster, start
+
+
+@pytest.mark.parametrize("odd", NAMES)
+async def test_a_server_with_another_build_applies_no_command(servers, autojump_clock, odd):
+    """The majority's build counts, whichever server leads. The other one says what it needs."""
+    cluster, start = servers
+    await start("new", odd)
+    await start("old", *(equal := [name for name in NAMES if name != odd]))
+    with pytest.raises(Unavailable, match="has SQLite new, but the cluster uses old"):
+        await cluster.replicas[odd].do(Shop.add, "refused")
+    with pytest.raises(Unavailable, match="has SQLite new"):
+        await cluster.servers[odd].upgrade(2)
+    await cluster.replicas[equal[0]].do(Shop.add, "pear")
+    await trio.sleep(1)
+    assert isinstance(cluster.failures.get(odd), MachineTooOld)
+    assert "needs SQLite old, and this server has new" in str(cluster.failures[odd])
+    await start("old", odd)
+    assert ["pear"] == await cluster.replicas[odd].read(Shop.names)
+
+
+async def test_a_cluster_without_a_majority_for_one_build_refuses_writes(servers, autojump_clock):
+    """The error lists the builds."""
+    cluster, start = servers
+    for name in NAMES:
+        await start(f"of {name}", name)
+    with pytest.raises(Unavailable, match="bob has of bob"):
+        await cluster.replicas["ann"].do(Shop.add, "refused")
+
+
+async def test_a_pause_can_be_ended_without_a_new_build(servers, autojump_clock):
+    """Writers wait meanwhile, and reads go on."""
+    cluster, start = servers
+    await start("old", *NAMES)
+    ann = cluster.replicas["ann"]
+    await ann.do(Shop.add, "before")
+    await ann.do(Shop.pause_writes)
+    async with trio.open_nursery() as writers:
+        writers.start_soon(ann.do, Shop.add, "after")
+        await trio.sleep(2)
+        assert ["before"] == await ann.read(Shop.names)
+        await ann.do(Shop.pause_writes, paused=False)
+    assert ["before", "after"] == await ann.read(Shop.names)
+
+
+async def test_a_server_that_joins_after_a_move_gets_no_command_of_the_old_build(
+    nursery, tmp_path, monkeypatch
+):
+    """An idle cluster needs no pause. The log is dropped, so the new server gets a snapshot."""
+    monkeypatch.setattr(calls, "own_build", lambda: "old")
+    config = Config(campaign_at_start=True)
+    cluster = await start_cluster(nursery, tmp_path, names=("ann",), config=config)
+    await cluster.replicas["ann"].do(Shop.add, "old")
+    await cluster.stop("ann")
+    monkeypatch.setattr(calls, "own_build", lambda: "new")
+    await cluster.start("ann", "bob")
+    await cluster.replicas["ann"].do(Shop.add, "new")
+    await until(lambda: cluster.servers["ann"].statistics().first_index > 1)
+    await cluster.servers["ann"].add_member("bob")
+    assert ["old", "new"] == await cluster.replicas["bob"].read(Shop.names)
+
+
+def free_address() -> str:
+    """Return an address on which nothing listens."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(
+    sys.platform != "linux" or not OTHER_SQLITE,
+    reason="set QUORUMKIT_OTHER_SQLITE to the libsqlite3.so of another build, as .ci/run does",
+)
+def test_a_running_cluster_moves_between_two_real_builds(tmp_path):
+    """A server that comes too early stops. After a pause all move, and no write is lost."""
+    addresses = {name: free_address() for name in NAMES}
+    members = ",".join(f"{name}={address}" for name, address in addresses.items())
+    running: dict[str, subprocess.Popen[bytes]] = {}
+
+    def restart(name: str, library: str | None) -> None:
+        if name in running:
+            running[name].terminate()
+            running[name].wait()
+        options = ["--data-dir", str(tmp_path / name), "--name", name, "--members", members]
+        serve = [sys.executable, "-m", "quorum", "serve", f"{Shop.__module__}:Shop", *options]
+        environment = os.environ | {"LD_PRELOAD": library or ""}
+        running[name] = subprocess.Popen(serve, cwd=ROOT, env=environment, stderr=log)
+        stack.callback(running[name].wait)
+        stack.callback(running[name].kill)
+
+    def at(name: str, sql: str) -> list[list[str]]:
+        with quorum.blocking.connect([addresses[name]], timeout=60) as client:
+            return client.read(Shop.select, sql)
+
+    source, written = "SELECT sqlite_source_id()", []
+    with ExitStack() as stack, (tmp_path / "log").open("wb") as log:
+        for name in NAMES:
+            restart(name, OTHER_SQLITE if name == "cem" else None)
+        shop = stack.enter_context(quorum.blocking.connect([addresses["ann"]], timeout=60))
+        written.append(shop.do(Shop.add, "first"))
+        assert 0 != running["cem"].wait(60)
+        assert f"needs SQLite {sqlite3.sqlite_version}" in (tmp_path / "log").read_text()
+        restart("cem", None)
+        old = at("cem", source)
+        is_done = threading.Event()
+
+        def write() -> None:
+            while not is_done.wait(0.01):
+                written.append(shop.do(Shop.add, "more"))
+
+        with ThreadPoolExecutor() as pool:
+            writer = pool.submit(write)
+            try:
+                assert 0 == main(["sqlite", "pause", members])
+                for name in NAMES:
+                    at(name, source)  # it has applied all commands
+                for name in NAMES:
+                    restart(name, OTHER_SQLITE)
+                    at(name, source)
+                written.append(shop.do(Shop.add, "last"))
+            finally:
+                is_done.set()
+            writer.result()
+        for name in NAMES:
+            assert old != at(name, source)
+            assert [[each] for each in sorted(written)] == at(name, "SELECT id FROM items")
+        assert [None] * 3 == [each.poll() for each in running.values()]
