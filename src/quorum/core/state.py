@@ -129,6 +129,8 @@ class Comparison:
     difference: Difference | None = None
     was_outvoted: bool = False
     """The leader says that our state differed from the majority's when it was last compared."""
+    minority: frozenset[NodeId] = frozenset()
+    """The servers, learners too, that differed from us and the majority when last compared."""
     outvoted_peers: dict[NodeId, ServerId] = field(factory=dict)
     """The voters whose states were last seen to differ from the majority's, with their disks."""
     results: dict[NodeId, tuple[tuple[Index, Index], Index, int]] = field(factory=dict)

@@ -136,6 +136,7 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
         if majority.won(members, votes):
             comparison.decided = index
             if candidate == ours.state:
+                comparison.minority = comparison.minority.difference(digests).union(others)
                 _agree(state, index, others)
                 _note_outvoted(state, {name: not votes[name] for name in digests})
             else:
@@ -143,7 +144,7 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
             return
     is_overdue = state.now >= taken + PATIENCE_TIMEOUTS * state.config.election_timeout
     # The digest of an equal server may be missing; one that was outvoted already proves nothing.
-    is_news = any(name not in comparison.outvoted_peers for name in others)
+    is_news = not comparison.minority.issuperset(others)
     is_complete = states.keys() >= {*members.voters, *members.outgoing}
     if others and (is_complete or (is_overdue and is_news)):
         _differ(state, index, others, outvoted=False)

@@ -62,8 +62,6 @@ def test_a_skipped_digest_does_not_make_the_equal_servers_doubt_their_majority(m
     """A busy server skips indexes, at which only the outvoted one is left to compare with."""
     group = elected(make_group, "abc")
     compare(group, 10, "xxy")
-    for name in "ab":  # the members of this group do not record their disks
-        group.nodes[name]._state.comparison.outvoted_peers = {"c": 0}
     compare(group, 20, "x-y")
     group.pass_time(10 * group.config.election_timeout)
     assert ["c"] == list(compare(group, 21, "---"))
