@@ -18,10 +18,10 @@ import trio
 
 ROOT = Path(__file__).resolve().parent.parent
 OPTIONAL = (
-    *("cryptography", "dns", "httpx"),
+    *("cryptography", "dns", "httpx", "sqlalchemy"),
     *("aiohttp", "hypothesis", "prometheus_client", "pydantic", "pytest", "requests", "starlette"),
 )
-ADAPTERS = re.compile(r"\.(aiohttp|httpx|httpx2|httpx_common|requests|stateful)$")
+ADAPTERS = re.compile(r"\.(aiohttp|httpx|httpx2|httpx_common|requests|sqlalchemy|stateful)$")
 """These modules serve programs that already use a library."""
 
 
@@ -42,6 +42,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("quorum.cli.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog.metrics")),
+    ("sqlalchemy", lambda: import_module("quorum.sqlite.sqlalchemy")),
 ]
 
 

@@ -18,10 +18,13 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any, TypeVar, overload
 
-from sqlalchemy import Connection, Engine, NullPool, create_engine
-from sqlalchemy.dialects import registry
-from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
-from sqlalchemy.orm import Session
+from quorumkit.extras import from_extra
+
+with from_extra("sqlalchemy"):
+    from sqlalchemy import Connection, Engine, NullPool, create_engine
+    from sqlalchemy.dialects import registry
+    from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+    from sqlalchemy.orm import Session
 
 __all__ = ["open_connection", "open_session"]
 
