@@ -56,7 +56,7 @@ from tests.simulation.registry.network import (
 )
 from tests.simulation.registry.ports import Port
 
-__all__ = ["Agent", "Lan", "Site", "Watcher"]
+__all__ = ["EAGER", "Agent", "Lan", "Site", "Watcher"]
 
 T = TypeVar("T")
 

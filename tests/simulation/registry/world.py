@@ -19,11 +19,11 @@ from math import inf
 from random import Random
 from typing import Any
 
-from catalog import STANDARD, Feature
+from catalog import Feature
 from catalog.config.agent import AgentConfig
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way
-from tests.simulation.registry.site import Lan, Site, Watcher
+from tests.simulation.registry.site import EAGER, Lan, Site, Watcher
 
 __all__ = ["World"]
 
@@ -42,7 +42,7 @@ class World:
         *,
         config: Callable[[str, str], AgentConfig],
         watchers: Mapping[Lan, Watcher],
-        features: Sequence[Feature] = STANDARD,
+        features: Sequence[Feature] = EAGER,
     ) -> None:
         self.random = random
         self.now = 0.0

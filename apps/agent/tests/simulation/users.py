@@ -9,7 +9,6 @@ import trio
 from dns.rcode import Rcode
 
 from catalog import (
-    STANDARD,
     Catalog,
     CatalogError,
 )
@@ -23,7 +22,7 @@ from catalog_agent.features.queries.values import Failover, PreparedQuery, Query
 from catalog_agent.registry import FEATURES
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.outages import Find, Users
-from tests.simulation.registry.site import Agent, Site
+from tests.simulation.registry.site import EAGER, Agent, Site
 from tests.simulation.registry.wan.workload import WanWorkload
 from tests.simulation.registry.workload import SERVICES
 
@@ -31,7 +30,7 @@ from tests.simulation.registry.workload import SERVICES
 class AgentWorkload(WanWorkload):
     """The users of all data centres also fire events, and execute queries that fail over."""
 
-    FEATURES = (*STANDARD, *FEATURES)
+    FEATURES = (*EAGER, *FEATURES)
 
     def install(self) -> None:
         """Start users at all agents."""

@@ -24,8 +24,10 @@ import rumor
 from catalog.cluster.requests import JoinGossip
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError
+from catalog.node.compose import CLUSTER
 from catalog.wan.requests import JoinWan
 from quorumkit.addresses import format_address
+from tests.catalog.stores import Registry
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
@@ -113,7 +115,12 @@ class Federation:
     def of(cls, random: Random, datacenters: int, users: type[WanWorkload] = WanWorkload) -> Self:
         """Create this many data centres, with running users."""
         lans = [Lan(f"dc{one}", clients=("c1", "c2")) for one in range(1, datacenters + 1)]
-        observers = {lan.datacenter: Invariants(lambda: world.now) for lan in lans}
+        observers = {
+            lan.datacenter: Invariants(
+                lambda: world.now, truth=Registry((CLUSTER, *users.FEATURES))
+            )
+            for lan in lans
+        }
         world = World(
             random,
             config=partial(config_of, datacenters=datacenters),

@@ -9,7 +9,7 @@ from typing import ClassVar
 import trio
 from attrs import define, field
 
-from catalog import STANDARD, Feature
+from catalog import Feature
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.sessions.table import CreateSession
@@ -17,7 +17,7 @@ from catalog.features.sessions.values import Session
 from catalog.store.write import Write
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
-from tests.simulation.registry.site import Agent, Site
+from tests.simulation.registry.site import EAGER, Agent, Site
 from tests.simulation.registry.wan.borders import Borders, Fate
 
 __all__ = ["WanWorkload"]
@@ -32,7 +32,7 @@ REMOTE_SECONDS = 3.0
 class WanWorkload:
     """The users of all data centres. An application adds those of its own features."""
 
-    FEATURES: ClassVar[Sequence[Feature]] = STANDARD
+    FEATURES: ClassVar[Sequence[Feature]] = EAGER
     """The features of all agents."""
 
     borders: Borders
