@@ -1,8 +1,11 @@
 """Compares `rumor` with other gossip libraries on real loopback sockets.
 
     python -m benchmarks gossip [--agents 50] [--rounds 5] [--rest 20] [--profile lan|local]
-        [--keys] [--of rumor,kinship,memberlist] [--kinship-python FILE] [--memberlist FILE]
+        [--keys] [--of rumor,kinship,memberlist] [--kinship-python FILE] [--kills 10]
         [--json] [--quick]
+
+With `--kills` it only lets that many agents join and kills them, one at a time.
+`benchmarks/peers/build memberlist` builds memberlist's program.
 
 Agents run in processes of ten, each with sockets of its own; one core of a machine does not hold
 fifty Python processes, and a process of fifty would hide what a neighbour's work costs. An agent
@@ -36,6 +39,7 @@ from statistics import median
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
+MEMBERLIST = HERE / "peers" / "bin" / "memberlist"
 CROWD = 10
 TIMEOUT = 90.0
 HEADER_BYTES = 28
@@ -205,6 +209,9 @@ def measure(command: list[str], arguments: argparse.Namespace) -> dict[str, list
             cluster.start(name, cluster.hosts[-1] if i % CROWD else cluster.host())
         rows["boot, all know all, s"] = [boot(cluster, names, began)]
         time.sleep(arguments.settle)
+        if arguments.kills:
+            kills = [crash(cluster, names, f"killed{number}") for number in range(arguments.kills)]
+            return {row: [kill[row] for kill in kills] for row in kills[0]}
         rows |= rest(cluster, names, arguments.rest)
         for number in range(arguments.rounds):
             if number:
@@ -245,41 +252,52 @@ def rest(cluster: Cluster, names: list[str], seconds: float) -> dict[str, list[A
     }
 
 
+def cells(what: str, spread: dict[str, float | int | None]) -> dict[str, Any]:
+    """Return the times of one change by row name."""
+    return {
+        f"{what}, half, s": spread["half"],
+        f"{what}, all, s": spread["all"],
+        f"{what}, missed": spread["missed"],
+    }
+
+
+def join(cluster: Cluster, names: list[str], name: str) -> dict[str, Any]:
+    """Measure the join of an agent in a process of its own."""
+    host = cluster.host()
+    time.sleep(0.5)  # start the process in advance
+    since = len(cluster.said)
+    return cells("join", cluster.spread("joined", name, cluster.start(name, host), since, names))
+
+
+def crash(cluster: Cluster, names: list[str], name: str) -> dict[str, Any]:
+    """Let an agent join, and measure its crash a second later."""
+    join(cluster, names, name)
+    time.sleep(1.0)
+    since, began = len(cluster.said), time.monotonic()
+    cluster.forget(name).end()
+    return cells("killed, failed", cluster.spread("failed", name, began, since, names))
+
+
 def trial(cluster: Cluster, names: list[str], number: int, pause: float) -> dict[str, Any]:
-    """Measure a join, a crash, a leave, a pause and a user event."""
-    row: dict[str, Any] = {}
-
-    def note(what: str, spread: dict[str, float | int | None]) -> None:
-        row[f"{what}, half, s"], row[f"{what}, all, s"] = spread["half"], spread["all"]
-        row[f"{what}, missed"] = spread["missed"]
-
-    def join(name: str) -> None:
-        host = cluster.host()
-        time.sleep(0.5)  # start the process in advance
-        since = len(cluster.said)
-        note("join", cluster.spread("joined", name, cluster.start(name, host), since, names))
-
-    join(f"killed{number}")
+    """Measure a user event, a crash, a join, a leave and a pause."""
     since, payload = len(cluster.said), f"{number}".rjust(128, ".")
     teller = random.choice(names)
     cluster.home[teller].order(do="broadcast", name=teller, payload=payload)
     began = cluster.one("said", since)["t"]
-    note("event", cluster.spread("user", payload, began, since, names))
+    row = cells("event", cluster.spread("user", payload, began, since, names))
 
-    since, began = len(cluster.said), time.monotonic()
-    cluster.forget(f"killed{number}").end()
-    note("killed, failed", cluster.spread("failed", f"killed{number}", began, since, names))
+    row |= crash(cluster, names, f"killed{number}")
 
-    join(f"left{number}")
+    row |= join(cluster, names, f"left{number}")
     since = len(cluster.said)
     leaver = cluster.forget(f"left{number}")
     leaver.order(do="leave", name=f"left{number}")
     began = cluster.one("leaving", since)["t"]
-    note("leave", cluster.spread("left", f"left{number}", began, since, names))
+    row |= cells("leave", cluster.spread("left", f"left{number}", began, since, names))
     row["leave, called a failure"] = cluster.accusations(since, about=f"left{number}")
     leaver.end()
 
-    join(f"paused{number}")
+    join(cluster, names, f"paused{number}")
     time.sleep(min(2.0, pause))
     since, paused = len(cluster.said), cluster.forget(f"paused{number}")
     os.kill(paused.process.pid, signal.SIGSTOP)
@@ -309,18 +327,20 @@ MEMBERLIST_ROWS = {
 
 
 def memberlist(arguments: argparse.Namespace) -> dict[str, list[Any]]:
-    """Run the harness's program for memberlist, and for serf's events."""
+    """Run the program for memberlist, and for serf's events."""
     rows: dict[str, list[Any]] = {}
-    counts = ["-joins", str(arguments.rounds), "-kills", str(arguments.rounds)]
-    for more in ([*counts, "-rest", str(arguments.rest)], ["-serf"]):
-        command = [str(arguments.memberlist), "-n", str(arguments.agents), *more]
+    program = [str(MEMBERLIST), "-n", str(arguments.agents), "-settle", str(arguments.settle)]
+    program += ["-rounds", str(arguments.kills or arguments.rounds)]
+    runs = [["-rest", "0.1"]] if arguments.kills else [["-rest", str(arguments.rest)], ["-serf"]]
+    for more in runs:
+        command = [*program, *more]
         done = subprocess.run(command, capture_output=True, text=True, check=True)
         for line in done.stdout.splitlines():
             said = json.loads(line)
             for key, value in said.items():
                 if row := MEMBERLIST_ROWS.get(f"{said['what']}, {key}"):
                     rows.setdefault(row, []).append(value)
-    return rows
+    return {row: rows[row] for row in rows if not arguments.kills or row.startswith("killed")}
 
 
 def table(results: dict[str, dict[str, list[Any]]]) -> str:
@@ -328,14 +348,14 @@ def table(results: dict[str, dict[str, list[Any]]]) -> str:
     rows = dict.fromkeys(row for result in results.values() for row in result)
     lines = [f"{'':36}" + "".join(f"{name:>28}" for name in results)]
     for row in rows:
-        cells = []
+        texts = []
         for result in results.values():
             values = [value for value in result.get(row, []) if value is not None]
             cell = "-"
             if values:
                 cell = f"{median(values):.4g} [{min(values):.4g}-{max(values):.4g}]"
-            cells.append(f"{cell:>28}")
-        lines.append(f"{row:36}" + "".join(cells))
+            texts.append(f"{cell:>28}")
+        lines.append(f"{row:36}" + "".join(texts))
     return "\n".join(lines)
 
 
@@ -351,10 +371,12 @@ def main(words: Sequence[str] | None = None) -> None:
     parser.add_argument("--keys", action="store_true", help="seal everything")
     parser.add_argument("--of", default="rumor", help="what to measure, with commas between")
     parser.add_argument("--kinship-python", default=sys.executable)
-    parser.add_argument("--memberlist", type=Path, help="the harness's program `gossip`")
+    parser.add_argument("--kills", type=int, help="measure only this many crashes")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--quick", action="store_true", help="a few agents, once; no figures")
     arguments = parser.parse_args(words)
+    if "memberlist" in arguments.of and not MEMBERLIST.exists():
+        parser.error("memberlist's program is missing; run `benchmarks/peers/build memberlist`")
     if arguments.quick:
         arguments.agents, arguments.rounds, arguments.profile = 4, 1, "local"
         arguments.rest, arguments.settle, arguments.pause = 0.5, 0.5, 1.0

@@ -6,6 +6,7 @@ from rumor.config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
 from rumor.config import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.config import Config as Config
 from rumor.core.effects import Conflicted as Conflicted
+from rumor.core.effects import EventsLost as EventsLost
 from rumor.core.effects import Failed as Failed
 from rumor.core.effects import Joined as Joined
 from rumor.core.effects import Left as Left
@@ -51,6 +52,5 @@ from rumor.trio.polls import Response as Response
 from rumor.trio.statistics import AgentStatistics as AgentStatistics
 from rumor.trio.subscription import Subscription as Subscription
 from rumor.trio.view import AgentEvent as AgentEvent
-from rumor.trio.view import EventsLost as EventsLost
 from rumor.trio.view import Member as Member
 from rumor.trio.view import MembershipEvent as MembershipEvent

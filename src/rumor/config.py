@@ -160,8 +160,8 @@ class Config:
     catalog agent ignores it: see its ``gossip_services_bytes_max``."""
 
     events_max: int = 512
-    """User events that are kept to detect duplicates and to send them to new members. ``broadcast``
-    raises an error while half as many wait to be sent."""
+    """User events that are kept for members that have missed them. ``broadcast`` raises an error
+    while half as many wait to be sent."""
 
     tuning: Tuning = field(factory=Tuning, repr=False)
 

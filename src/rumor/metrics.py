@@ -40,7 +40,7 @@ GAUGES: Final = {
     "health_score": "Local health: 0 is well.",
     "backlog": "Updates still to be passed on.",
     "events_waiting": "User events still to be passed on.",
-    "unreachable": "Members that repeatedly answer only indirect probes.",
+    "unreachable": "Members that answer only indirect probes, and this one if half reachable.",
 }
 """Fields of the statistics that go up and down, with their help."""
 HEALTHS: Final = ("alive", "suspect", "dead", "left")

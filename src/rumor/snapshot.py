@@ -1,10 +1,10 @@
-"""A member's snapshot file, which keeps known members, incarnation and clock across restarts.
+"""A member's snapshot file, which keeps known members and its own numbers across restarts.
 
 The file is a hint. Without it nothing is lost, but a restarted member needs a seed and its messages
 are accepted a little later. Records are appended, and the file is rewritten when it has become
 long::
 
-    RUMS1 ⏎
+    RUMS2 ⏎
     length(4) crc32(4) [kind, field, …]          a CBOR item for each record
 
     [0, cluster, name]        the owner of the file; always the first record
@@ -12,6 +12,8 @@ long::
     [2, name]                 a member that has left or was reaped; not contacted
     [3, incarnation, clock]   the owner's own numbers; it continues with larger ones
     [4]                       the owner has left
+    [5, name, series, count, clock]
+                              the user events that the owner has delivered; a count of 0 removes it
 
 Appended records are not synced to the disk; a rewritten file is. If the process dies during a
 write, the last record is incomplete; if the machine crashes, more may be missing. Reading stops at
@@ -29,22 +31,22 @@ from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 import cbor2
-from attrs import define, field
+from attrs import astuple, define, field
 
 from quorumkit.system import sync_directory, sync_file
 from quorumkit.versions import check_header
-from rumor.core.messages import Address, Incarnation, Name
+from rumor.core.messages import Address, EventCount, Incarnation, Name
 from rumor.errors import ConfigError, ProtocolError
 from rumor.wire.codec import loads
 from rumor.wire.fields import check_address, check_name, check_natural
 
-MAGIC: Final = b"RUMS1\n"
+MAGIC: Final = b"RUMS2\n"
 HEAD_BYTES: Final = 8
 RECORD_BYTES_MAX: Final = 1_024
 COMPACT_BYTES_MIN: Final = 128 * 1024
 """A file is rewritten if it is longer than this, and twice as long as after the last rewrite."""
 
-OWNER, MEMBER, REMOVED, NUMBERS, LEFT = range(5)
+OWNER, MEMBER, REMOVED, NUMBERS, LEFT, COUNT = range(6)
 Record: TypeAlias = tuple[Any, ...]
 
 
@@ -58,12 +60,10 @@ class Snapshot:
     """Members to contact, in the order in which they were first seen."""
     incarnation: Incarnation = 0
     clock: int = 0
+    counts: dict[tuple[Name, int], EventCount] = field(factory=dict)
+    """The counts of user events, by name and series."""
     has_left: bool = False
     records: int = 0
-    dropped: int = 0
-    """Bytes at the end that could not be read."""
-    damage: str = ""
-    """The reason; usually a write that was interrupted."""
 
     def apply(self, record: Record) -> None:
         """Apply one record, or raise :class:`~rumor.errors.ProtocolError`."""
@@ -79,6 +79,11 @@ class Snapshot:
                 self.has_left = False
             case (4,) if self.records:
                 self.has_left = True
+            case (5, name, series, count, clock) if self.records:
+                one = EventCount(check_name(name), *map(check_natural, (series, count, clock)))
+                self.counts[name, series] = one
+                if count == 0:
+                    del self.counts[name, series]
             case _:
                 raise ProtocolError("a record of an unknown kind, or in the wrong place")
         self.records += 1
@@ -87,6 +92,7 @@ class Snapshot:
         """Return the shortest list of records with the same contents."""
         records: list[Record] = [(OWNER, self.cluster, self.name)]
         records += [(MEMBER, name, *address) for name, address in self.members.items()]
+        records += [(COUNT, *astuple(one)) for one in self.counts.values()]
         records.append((NUMBERS, self.incarnation, self.clock))
         return [*records, (LEFT,)] if self.has_left else records
 
@@ -113,8 +119,7 @@ def read(data: bytes) -> Snapshot:
         try:
             record, end = _record_at(data, at)
             snapshot.apply(record)
-        except ProtocolError as error:
-            snapshot.dropped, snapshot.damage = len(data) - at, str(error)
+        except ProtocolError:  # usually a write that was interrupted
             break
         at = end
     return snapshot

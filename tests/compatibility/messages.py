@@ -82,6 +82,7 @@ CATALOG = [
 GOSSIP_WIRE = Wire("blue", "b")
 ADDRESS = ("10.0.0.1", 7946)
 EVENT = gossip.UserEvent(5, "a", 1, 2, "deploy", b"v2")
+COUNT = gossip.EventCount("a", 1, 2, 5)
 ITEMS = (
     gossip.Alive("a", ADDRESS, 1, b"meta", 9),
     gossip.Suspect("c", 2, "a"),
@@ -90,6 +91,7 @@ ITEMS = (
     EVENT,
     gossip.Query(6, "a", 1, 3, "load", b"?", ADDRESS, 500, True, 2, ("b",), (("role", "db"),)),
     gossip.IHave(5, "a", 1, 2),
+    COUNT,
     RecordChange("a", 1, 2, "key", b"value"),
     RecordVersion("a", 1, 2),
 )
@@ -100,6 +102,7 @@ DATAGRAMS = [
     (gossip.Nack(7, "a"), ()),
     (gossip.Gossip(), ITEMS),
     (gossip.RecordGossip("a"), ()),
+    (gossip.StreamFailed("a", is_answer=True), ()),
     (gossip.QueryAck(3, "a"), ()),
     (gossip.QueryAnswer(3, "a", b"0.7"), ()),
     (gossip.QueryRelay("c", gossip.QueryAck(3, "a")), ()),
@@ -112,12 +115,13 @@ PUSH = gossip.Push(
     5,
     (RecordDelta("a", 1, 2, 0, (("key", 2, b"value"),)),),
     (RecordVersion("c", 1, 2),),
+    (COUNT,),
 )
 COMPARE = gossip.Compare(bytes(range(16)))
 REQUESTS = [COMPARE, PUSH, gossip.StreamPing("b"), gossip.Join("a", 9, COMPARE, (1, 2))]
 REPLIES = [
     gossip.Same(),
-    gossip.Digest((gossip.Version("c", 2, gossip.Health.DEAD, 77),), (EVENT.key,), 5),
+    gossip.Digest((gossip.Version("c", 2, gossip.Health.DEAD, 77),), (COUNT,), 5),
     gossip.StreamAck("a"),
     gossip.Refused(gossip.Refusal.OTHER_CLUSTER),
 ]

@@ -116,7 +116,7 @@ async def test_an_agent_refuses_a_later_file(release, name, old, new):
 async def test_a_member_refuses_a_later_snapshot(release):
     """It does not begin the file anew."""
     path, port = release / "gossip-snapshot", MemoryNetwork().open_port
-    replace_bytes(path, b"RUMS1", b"RUMS99")
+    replace_bytes(path, b"RUMS2", b"RUMS99")
     before = path.read_bytes()
 
     with pytest.raises(rumor.ConfigError, match=LATER):

@@ -80,4 +80,3 @@ def test_a_gossip_snapshot_is_read(release):
     snapshot = rumor.snapshot.read((release / "gossip-snapshot").read_bytes())
 
     assert ("blue", "a", ["b"]) == (snapshot.cluster, snapshot.name, [*snapshot.members])
-    assert 0 == snapshot.dropped

@@ -14,6 +14,7 @@ from rumor.core.messages import NAME_BYTES_MAX
 from rumor.errors import ConfigError, ProtocolError
 from rumor.snapshot import (
     COMPACT_BYTES_MIN,
+    COUNT,
     LEFT,
     MAGIC,
     MEMBER,
@@ -47,13 +48,14 @@ records = st.one_of(
     st.tuples(st.just(REMOVED), names),
     st.tuples(st.just(NUMBERS), st.integers(0, 9), st.integers(0, 9)),
     st.just((LEFT,)),
+    st.tuples(st.just(COUNT), names, st.just(7), st.integers(0, 2), st.integers(0, 9)),
 )
 
 
 def told(snapshot: Snapshot) -> tuple[object, ...]:
     """Return the content of a snapshot, independent of its encoding."""
     return (
-        *(snapshot.cluster, snapshot.name, snapshot.members),
+        *(snapshot.cluster, snapshot.name, snapshot.members, snapshot.counts),
         *(snapshot.incarnation, snapshot.clock, snapshot.has_left),
     )
 
@@ -70,8 +72,8 @@ def test_the_file_says_what_was_written() -> None:
     """The latest record about each item counts."""
     snapshot = read(MAGIC + pack(HISTORY))
 
-    assert told(snapshot) == ("c", "ada", {"cyd": CYD}, 3, 9, False)
-    assert (snapshot.records, snapshot.dropped, snapshot.damage) == (8, 0, "")
+    assert told(snapshot) == ("c", "ada", {"cyd": CYD}, {}, 3, 9, False)
+    assert snapshot.records == 8
 
 
 def test_every_cut_leaves_what_came_before_it() -> None:
@@ -85,8 +87,7 @@ def test_every_cut_leaves_what_came_before_it() -> None:
         snapshot = read(data[:length])
 
         assert told(snapshot) == after(HISTORY[:whole])
-        assert snapshot.dropped == length - ends[whole]
-        assert bool(snapshot.damage) is bool(snapshot.dropped)
+        assert snapshot.records == whole
 
 
 def test_every_changed_bit_leaves_what_came_before_it() -> None:
@@ -99,17 +100,16 @@ def test_every_changed_bit_leaves_what_came_before_it() -> None:
             snapshot = read(bytes(changed))
             assert told(snapshot) == after(HISTORY[: snapshot.records])
             assert snapshot.records < len(HISTORY)
-            assert snapshot.damage
 
 
 @given(st.lists(records, max_size=30))
 def test_the_compact_form_says_the_same(history: list[Record]) -> None:
-    """It has one record per member, and at most three more."""
+    """It has one record per member and series, and at most three more."""
     snapshot = read(MAGIC + pack([HISTORY[0], *history]))
     compact = snapshot.compact()
 
     assert told(read(MAGIC + pack(compact))) == told(snapshot)
-    assert len(compact) <= len(snapshot.members) + 3
+    assert len(compact) <= len(snapshot.members) + len(snapshot.counts) + 3
 
 
 @given(st.binary(max_size=60), st.lists(st.integers() | st.text() | st.none(), max_size=4))
@@ -118,7 +118,7 @@ def test_an_invalid_record_counts_as_damage(noise: bytes, fields: list[object]) 
     for more in (noise, pack([tuple(fields)])):
         snapshot = read(MAGIC + pack(HISTORY[:2]) + more)
         assert told(snapshot)[:2] == ("c", "ada")
-        assert snapshot.records + bool(snapshot.damage) >= 2 + bool(more)
+        assert snapshot.records >= 2
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,9 @@ def test_an_invalid_record_counts_as_damage(noise: bytes, fields: list[object]) 
         (MEMBER, "bob", "10.0.0.1", 0),
         (NUMBERS, -1, 0),
         (NUMBERS, True, 0),
-        (5,),
+        (COUNT,),
+        (COUNT, "bob", 7, -1, 0),
+        (6,),
         (),
     ],
 )
@@ -146,7 +148,7 @@ def test_the_largest_record_is_within_the_limit() -> None:
     assert max(len(cbor2.dumps(list(r))) for r in (largest, numbers)) < RECORD_BYTES_MAX
 
     lying = MAGIC + pack(HISTORY) + (1 << 31).to_bytes(4, "big") + bytes(100)
-    assert "limit" in read(lying).damage
+    assert read(lying).records == len(HISTORY)
 
 
 def open_file(path: Path) -> SnapshotFile:
@@ -182,7 +184,7 @@ def test_a_long_file_is_rewritten(tmp_path: Path) -> None:
 
     assert max(sizes) <= COMPACT_BYTES_MIN
     assert sizes[-1] < max(sizes)
-    assert told(open_file(tmp_path / "ada").state)[4] == 5_999
+    assert told(open_file(tmp_path / "ada").state)[5] == 5_999
 
 
 @pytest.mark.parametrize("data", [b"R", b"something else"])

@@ -24,14 +24,15 @@ from rumor.core import (
     lazy_push,
     leave,
     probe,
+    swim,
     updates,
     user_events,
 )
 from rumor.core.awareness import Awareness
 from rumor.core.broadcasts import Backlog, Priority
-from rumor.core.history import History
+from rumor.core.ledger import Ledger, Series
 from rumor.core.members import LIVE, Members, supersedes
-from rumor.core.messages import Alive, Dead, Health, Incarnation, Name, Peer
+from rumor.core.messages import Alive, Dead, Health, Incarnation, Name, Peer, UserEvent
 from rumor.core.schedule import Schedule
 from rumor.core.state import State
 from rumor.core.suspicion import Suspicion
@@ -338,6 +339,12 @@ def health_without_bound(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Awareness, "worsen", sabotaged)
 
 
+@broken(named("test_probe.py::test_a_failed_probe_and_each_missing_nack_worsen_local_health"))
+def dead_helpers_count(patch: pytest.MonkeyPatch) -> None:
+    """The silence of dead members worsens local health, so that a mass failure is detected late."""
+    patch.setattr(Awareness, "note_silence", lambda awareness, _: awareness.worsen())
+
+
 # --- anti-entropy, reconnecting and leaving ---------------------------------------------------
 
 
@@ -385,20 +392,57 @@ def leave_not_sent(patch: pytest.MonkeyPatch) -> None:
 @broken(Chaos("Once"))
 def event_delivered_twice(patch: pytest.MonkeyPatch) -> None:
     """An event is delivered again each time it arrives."""
-    patch.setattr(History, "is_new", lambda *_: True)
+    patch.setattr(Ledger, "is_new", lambda *_: True)
 
 
 @broken(Chaos("Delivery"))
 def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     """Two events with the same name and payload count as one."""
-    remember = user_events.remember
+    on_event = user_events.on_event
 
-    def sabotaged(state: State, history: History[Any], event: Any) -> bool:
-        if any((e.name, e.payload) == (event.name, event.payload) for e in history.events):
-            return False
-        return remember(state, history, event)
+    def sabotaged(state: State, event: UserEvent) -> None:
+        known = state.user_events.values()
+        if all((one.name, one.payload) != (event.name, event.payload) for one in known):
+            on_event(state, event)
 
-    patch.setattr(user_events, "remember", sabotaged)
+    patch.setattr(user_events, "on_event", sabotaged)
+
+
+@broken(Chaos("Loss"))
+def loss_not_reported(patch: pytest.MonkeyPatch) -> None:
+    """A member gives up events without telling its user."""
+    patch.setattr(user_events, "_report", nothing)
+
+
+@broken(Chaos("Loss"))
+def last_events_not_missed(patch: pytest.MonkeyPatch) -> None:
+    """Only a later event of its series reveals a loss, so that of the last ones stays unknown."""
+    patch.setattr(user_events, "after_exchange", nothing)
+
+
+@broken(Chaos("Loss"))
+def delivered_events_reported(patch: pytest.MonkeyPatch) -> None:
+    """Events that arrived behind a gap are reported as lost together with the gap."""
+    give_up = Series.give_up
+
+    def sabotaged(series: Series, count: int) -> int:
+        lost = max(0, count - series.count)
+        give_up(series, count)
+        return lost
+
+    patch.setattr(Series, "give_up", sabotaged)
+
+
+@broken(Chaos("Loss|Once"))
+def series_survives_restart(patch: pytest.MonkeyPatch) -> None:
+    """A new process numbers its events like the former one, so they count as duplicates."""
+    patch.setattr(swim, "crc32", lambda _: 0)
+
+
+@broken(named("test_user_events.py::test_a_gap_that_no_member_can_fill_is_reported"))
+def gap_stays_open(patch: pytest.MonkeyPatch) -> None:
+    """A member waits for ever for an event that died with its origin."""
+    patch.setattr(user_events, "_watch_gap", nothing)
 
 
 @broken(named("test_lazy_push.py::test_missed_events_are_requested_one_call_at_a_time"))

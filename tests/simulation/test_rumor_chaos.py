@@ -54,6 +54,7 @@ def test_the_sweep_is_not_an_idle_one(sweep: Report) -> None:
         "datagrams repeated",
         "datagrams refused",
         "streams failed",
+        "user events lost",
     ):
         assert sweep.happenings[happening] > 0, happening
     assert len(SEEDS) == len(sweep.settling)

@@ -8,7 +8,7 @@ import pytest
 
 from rumor.core.effects import SendReply
 from rumor.core.events import RequestReceived
-from rumor.core.messages import Leave, Push
+from rumor.core.messages import Leave, Push, Suspect
 from rumor.testing.bench import Bench, only
 from tests.simulation.gossip.scenarios.partition import is_whole
 from tests.simulation.gossip.world import World
@@ -53,6 +53,7 @@ def test_all_members_notice_a_restart_that_is_faster_than_a_probe() -> None:
 def test_the_health_score_of_the_last_member_recovers() -> None:
     """It has no member left whose answers could lower the score."""
     bench = Bench("a", "b", "c")
+    bench.hear(Suspect("me", 0, "a"))
     bench.run(10)
     assert bench.swim.statistics().health_score > 0
     bench.run(200)

@@ -47,6 +47,15 @@ def test_events_reach_all_sooner_than_serfs_model_says() -> None:
     assert all(row["max s"] < 60 for row in result.rows)
 
 
+@pytest.mark.long
+def test_crashes_and_mass_failures_are_known_in_time() -> None:
+    """One of 51 members crashes, and nine in ten of 30 and of 200."""
+    result = SCENARIOS["failures"](seeds=3)
+
+    assert result.ok, result.as_text()
+    assert [51, 30, 30, 200] == [row["members"] for row in result.rows]
+
+
 def test_the_cost_of_members_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     """Three group sizes are measured with a fake clock."""
     monkeypatch.setattr(sys.modules["tests.simulation.gossip.scenarios.scale"], "SIZES", (10, 20))

@@ -3,6 +3,7 @@ from rumor.core.effects import Completed as Completed
 from rumor.core.effects import Conflicted as Conflicted
 from rumor.core.effects import Deliver as Deliver
 from rumor.core.effects import Effect as Effect
+from rumor.core.effects import EventsLost as EventsLost
 from rumor.core.effects import Failed as Failed
 from rumor.core.effects import Joined as Joined
 from rumor.core.effects import Left as Left
@@ -42,6 +43,7 @@ from rumor.core.messages import Compare as Compare
 from rumor.core.messages import Coordinate as Coordinate
 from rumor.core.messages import Dead as Dead
 from rumor.core.messages import Digest as Digest
+from rumor.core.messages import EventCount as EventCount
 from rumor.core.messages import EventKey as EventKey
 from rumor.core.messages import Gossip as Gossip
 from rumor.core.messages import GossipItem as GossipItem
@@ -69,6 +71,7 @@ from rumor.core.messages import Request as Request
 from rumor.core.messages import RunId as RunId
 from rumor.core.messages import Same as Same
 from rumor.core.messages import StreamAck as StreamAck
+from rumor.core.messages import StreamFailed as StreamFailed
 from rumor.core.messages import StreamPing as StreamPing
 from rumor.core.messages import Suspect as Suspect
 from rumor.core.messages import Update as Update

@@ -18,8 +18,8 @@ acks.
 A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
 
-User events and published records are completed in the same way, and the Lamport clocks are
-synchronized.
+User events (:mod:`rumor.core.user_events`) and published records are completed in the same way, and
+the Lamport clocks are synchronized.
 
 Fingerprints and digests cover living members only. If one side knows that a member has failed or
 left and the other side does not, the other side pushes the member's record and receives the newer
@@ -35,13 +35,14 @@ from zlib import crc32
 
 from attrs import evolve
 
-from rumor.core import records
+from rumor.core import records, user_events
 from rumor.core.effects import SendReply, SendRequest
 from rumor.core.members import LIVE, Members, record_hash, supersedes
 from rumor.core.messages import (
     Address,
     Compare,
     Digest,
+    EventCount,
     EventKey,
     Health,
     Join,
@@ -52,27 +53,25 @@ from rumor.core.messages import (
     Reply,
     Request,
     Same,
-    UserEvent,
     Version,
 )
 from rumor.core.queries import on_query
 from rumor.core.state import Due, PendingRequest, State
 from rumor.core.suspicion import exchange_scale
 from rumor.core.updates import on_record
-from rumor.core.user_events import advance_clock, on_event
 
 
 def fingerprint(
-    members: Iterable[Peer], events: tuple[EventKey, ...] = (), clock: int = 0, published: int = 0
+    members: Iterable[Peer], counts: tuple[EventCount, ...] = (), clock: int = 0, published: int = 0
 ) -> bytes:
-    """Return 16 bytes that identify the member list, events, clock and published records."""
+    """Return 16 bytes that identify the member list, counts of events, clock and records."""
     total = members.hash_sum if isinstance(members, Members) else sum(map(record_hash, members))
-    return blake2b(repr((total + published, events, clock)).encode(), digest_size=16).digest()
+    return blake2b(repr((total + published, counts, clock)).encode(), digest_size=16).digest()
 
 
 def own_fingerprint(state: State) -> bytes:
     """Return the fingerprint of this member; it is computed once after each change."""
-    version = state.members.changes, state.user_events.keys, state.clock, state.records.hash_sum
+    version = state.members.changes, state.ledger.counts, state.clock, state.records.hash_sum
     if state.fingerprint is None or state.fingerprint[0] != version:
         state.fingerprint = version, fingerprint(state.members, *version[1:])
     return state.fingerprint[1]
@@ -125,9 +124,7 @@ def answer_comparison(state: State, call: int, request: Compare) -> None:
             for peer in state.members
             if peer.health in LIVE and peer.name not in state.withheld
         ]
-        reply = Digest(
-            tuple(versions), state.user_events.keys, state.clock, records.versions(state)
-        )
+        reply = Digest(tuple(versions), state.ledger.counts, state.clock, records.versions(state))
     state.effects.append(SendReply(call, reply))
 
 
@@ -145,13 +142,13 @@ def answer_push(state: State, call: int, push: Push) -> None:
             names[peer.name] = None
     peers = tuple(_shared_record(state, members.view[name]) for name in names if name in members)
     if push.wanted is None:
-        events: tuple[UserEvent | Query, ...] = state.user_events.events
         deltas, _ = records.compare(state, ())
     else:
         deltas = records.deltas_after(state, push.records_wanted)
-        found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
-        events = tuple(filter(None, found))
-    reply = Push(peers, events=events, clock=state.clock, records=deltas)
+    found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
+    reply = Push(peers, events=tuple(filter(None, found)), clock=state.clock, records=deltas)
+    if push.counts is not None:
+        reply = _with_events(state, reply, push.counts)
     state.effects.append(SendReply(call, reply))
 
 
@@ -159,11 +156,12 @@ def continue_exchange(state: State, request: PendingRequest, reply: Reply) -> bo
     """Handle the reply to a request; return true if another request follows."""
     if isinstance(reply, Digest) and request.is_comparison:
         give, wanted = compare(state.members, reply.versions, withheld=state.withheld)
-        events, missing = state.user_events.compare(reply.events)
-        published = records.compare(state, reply.records)
+        deltas, versions = records.compare(state, reply.records)
         push = Push(
-            tuple(give), tuple(wanted), tuple(events), tuple(missing), state.clock, *published
+            tuple(give), tuple(wanted), clock=state.clock, records=deltas, records_wanted=versions
         )
+        if reply.counts != state.ledger.counts:
+            push = _with_events(state, push, reply.counts)
         if push != Push((), clock=reply.clock):
             timer, join = request.timer, request.join
             send_request(state, request.to, request.recipient, push, timer=timer, join=join)
@@ -177,9 +175,9 @@ def first_request(state: State) -> Compare | Push:
     """Return the first request of an exchange; a member that is alone requests the whole list."""
     if state.members.others:
         return Compare(own_fingerprint(state))
-    events = state.user_events.events
     deltas, _ = records.compare(state, ())
-    return Push((state.members.myself,), None, events, clock=state.clock, records=deltas)
+    push = Push((state.members.myself,), None, clock=state.clock, records=deltas)
+    return _with_events(state, push, ())
 
 
 def send_request(
@@ -238,6 +236,13 @@ def request_events(state: State, keys: Iterable[EventKey], name: Name, address: 
     _begin_exchange(state, name, address, Push((), missing=tuple(keys)))
 
 
+def close_gaps(state: State) -> None:
+    """Compare with a random member if user events have been missing for a protocol period."""
+    if user_events.review_gaps(state):
+        for peer in state.members.sample(1, state.random):
+            compare_with(state, peer.name)
+
+
 def request_records(state: State) -> None:
     """Request the published records that were announced and have not arrived."""
     found = records.next_request(state)
@@ -255,16 +260,24 @@ def _begin_exchange(state: State, name: Name, address: Address | None, request: 
         send_request(state, to, name, request, timer=Due.COMPARE)
 
 
+def _with_events(state: State, push: Push, theirs: Iterable[EventCount]) -> Push:
+    """Add the counts of this member, and the user events for a member with the counts `theirs`."""
+    events = (*push.events, *user_events.events_after(state, theirs))
+    return evolve(push, events=events, counts=state.ledger.counts)
+
+
 def _store(state: State, push: Push) -> None:
+    user_events.advance_clock(state, push.clock)
+    user_events.before_exchange(state, push.counts or ())
     for peer in push.peers:
         on_record(state, peer)
     for event in push.events:
         if isinstance(event, Query):
             on_query(state, event)
         else:
-            on_event(state, event)
+            user_events.on_event(state, event)
+    user_events.after_exchange(state, push.counts or ())
     records.on_deltas(state, push.records)
-    advance_clock(state, push.clock)
 
 
 def _shared_record(state: State, peer: Peer) -> Peer:

@@ -7,13 +7,20 @@ itself that it had to refute (+1). A successful probe lowers the score by one. E
 the interval and the timeout of its probes by one more interval.
 
 These are the rules of the paper. Some implementations count a failed probe only by the missing
-nacks, and stretch the interval but not the timeout. We add one rule: a member that is alone has
-no target to probe, so its score falls by one in each period.
+nacks, and stretch the interval but not the timeout. We differ in two rules:
+
+- A missing ack or nack counts only when the member that owed it proves to be alive: it answers
+  late, sends another ping or answer, or refutes a suspicion. The silence of a dead member says
+  nothing about this one. By the paper's rule the survivors of a mass failure probe nine times less
+  often, just when they have the most to detect.
+- A member that is alone has no target to probe, so its score falls by one in each period.
 """
 
 from __future__ import annotations
 
-from attrs import define
+from attrs import define, field
+
+from rumor.core.messages import Name
 
 
 @define
@@ -22,6 +29,17 @@ class Awareness:
 
     score_max: int
     score: int = 0
+    silent: dict[Name, int] = field(factory=dict)
+    """The number of missing answers of each living member that was not heard from since."""
+
+    def note_silence(self, name: Name) -> None:
+        """Note a missing answer, which does not count yet."""
+        self.silent[name] = self.silent.get(name, 0) + 1
+
+    def note_alive(self, name: Name) -> None:
+        """Count the missing answers of a member that has proved to be alive."""
+        if name in self.silent:
+            self.worsen(self.silent.pop(name))
 
     def worsen(self, points: int = 1) -> None:
         """Raise the score after signs that the fault is our own."""

@@ -78,6 +78,17 @@ class Deliver:
 
 
 @frozen
+class EventsLost:
+    """`count` events will not be delivered. Read ``members`` again, and empty your caches.
+
+    Either this member has missed user events that it can no longer get from others, or the
+    subscriber has read too slowly, and events of any kind were dropped.
+    """
+
+    count: int
+
+
+@frozen
 class CollectAnswer:
     """Give the user who sent the query `tag` an answer; ``None`` is an acknowledgement."""
 
@@ -181,15 +192,18 @@ class Conflicted(Generic[M_co]):
 class Unreachable(Generic[M_co]):
     """A member is alive, but does not answer this member directly, only through others or a stream.
 
-    This holds until ``Reachable``, ``Failed`` or ``Left``.
+    If `member` is this member itself, it is only half reachable for the others. Both hold until
+    ``Reachable``, ``Failed`` or ``Left``.
     """
 
     member: M_co
+    cause: str = ""
+    """If `member` is this member itself, the likely cause and what to check."""
 
 
 @frozen
 class Reachable(Generic[M_co]):
-    """A member that was unreachable answers directly again."""
+    """A member that was unreachable answers directly again, or this one is fully reachable."""
 
     member: M_co
 
@@ -215,6 +229,7 @@ Effect: TypeAlias = (
     | ResolveSeeds
     | Completed
     | Deliver
+    | EventsLost
     | CollectAnswer
     | Reject
     | RecordChanged

@@ -22,7 +22,8 @@ from rumor.core.state import Due, State
 
 SILENCE_MIN = 2
 """Protocol periods without any message that count as isolation; a connected member receives about
-two messages in each."""
+two messages in each. Only the answer to its own probe is certain, so the periods are those that
+local health has stretched."""
 
 
 def on_message(state: State) -> None:
@@ -32,7 +33,8 @@ def on_message(state: State) -> None:
     """
     silence = state.now - state.heard
     state.heard = state.now
-    if state.suspicions and silence > SILENCE_MIN * state.config.probe_interval:
+    period = state.awareness.scale * state.config.probe_interval
+    if state.suspicions and silence > SILENCE_MIN * period:
         for name, suspicion in state.suspicions.items():
             if not suspicion.is_extended:
                 suspicion.is_extended = True

@@ -32,6 +32,7 @@ a ``Join``
 
 from __future__ import annotations
 
+from rumor.core import self_check
 from rumor.core.anti_entropy import (
     answer_comparison,
     answer_push,
@@ -129,6 +130,7 @@ def on_request_failed(state: State, ticket: int) -> None:
     """Note that a request failed. If it belongs to no join, a timer will start the next attempt."""
     request = state.pending_requests.pop(ticket, None)
     if request is not None:
+        self_check.on_stream_failed(state, request.recipient)
         _end_request(state, request, has_answered=False)
 
 

@@ -27,8 +27,8 @@ def on_ihaves(state: State, source: Address, message: Message, items: Iterable[G
         item.key
         for item in items
         if isinstance(item, IHave)
-        and state.user_events.is_new(item.key)
-        and state.queries.is_new(item.key)
+        and state.ledger.is_new(*item.key)
+        and state.queries.get(item.key) is None
     ]
     if missed:
         request_events(state, missed, message.source, source)

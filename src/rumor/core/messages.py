@@ -140,6 +140,15 @@ class RecordGossip:
     source: Name
 
 
+@frozen
+class StreamFailed:
+    """A stream between `source` and the receiver has failed; see :mod:`rumor.core.self_check`."""
+
+    source: Name
+    is_answer: bool
+    """False if `source` has opened the stream, true if the receiver has."""
+
+
 ANSWER_BYTES_MAX = 768
 """Limit for the answer to a query: it must fit into one datagram, also when it is relayed."""
 
@@ -173,7 +182,16 @@ class QueryRelay:
 
 
 Message: TypeAlias = (
-    Ping | PingRequest | Ack | Nack | Gossip | RecordGossip | QueryAck | QueryAnswer | QueryRelay
+    Ping
+    | PingRequest
+    | Ack
+    | Nack
+    | Gossip
+    | RecordGossip
+    | StreamFailed
+    | QueryAck
+    | QueryAnswer
+    | QueryRelay
 )
 
 
@@ -220,8 +238,8 @@ class Leave:
 Update: TypeAlias = Alive | Suspect | Dead | Leave
 
 
-EventKey: TypeAlias = tuple[int, Name, Incarnation, int]
-"""Clock, origin, incarnation of the origin, and sequence number: identity and order of an event."""
+EventKey: TypeAlias = tuple[int, Name, int, int]
+"""Clock, origin, series, and sequence number: identity and order of an event."""
 
 EVENT_NAME_BYTES_MAX = 64
 EVENT_PAYLOAD_BYTES_MAX = 512
@@ -235,15 +253,17 @@ class UserEvent:
     clock: int
     """Lamport time: an event that another one caused has a later time."""
     origin: Name
-    incarnation: Incarnation
+    series: int
+    """A random number that distinguishes the origin's process from others with its name."""
     sequence: int
+    """The number of the event in its series, from 1."""
     name: str
     payload: bytes
 
     @property
     def key(self) -> EventKey:
         """The identity of the event; keys are ordered alike at all members."""
-        return self.clock, self.origin, self.incarnation, self.sequence
+        return self.clock, self.origin, self.series, self.sequence
 
 
 QUERY_BYTES_MAX = 928
@@ -258,7 +278,7 @@ class Query:
     clock: int
     """Lamport time, as in a user event."""
     origin: Name
-    incarnation: int
+    series: int
     sequence: int
     name: str
     payload: bytes
@@ -278,7 +298,7 @@ class Query:
     @property
     def key(self) -> EventKey:
         """The identity of the query, as of a user event."""
-        return self.clock, self.origin, self.incarnation, self.sequence
+        return self.clock, self.origin, self.series, self.sequence
 
     @property
     def size(self) -> int:
@@ -297,16 +317,29 @@ class IHave:
 
     clock: int
     name: Name
-    incarnation: Incarnation
+    series: int
     sequence: int
 
     @property
     def key(self) -> EventKey:
         """The key of the event or query."""
-        return self.clock, self.name, self.incarnation, self.sequence
+        return self.clock, self.name, self.series, self.sequence
 
 
-GossipItem: TypeAlias = Update | UserEvent | Query | IHave | RecordChange | RecordVersion
+@frozen
+class EventCount:
+    """The sender has delivered or given up the first `count` user events of a series of `name`."""
+
+    name: Name
+    series: int
+    count: int
+    clock: int
+    """The Lamport clock of the latest event of the series."""
+
+
+GossipItem: TypeAlias = (
+    Update | UserEvent | Query | IHave | EventCount | RecordChange | RecordVersion
+)
 
 
 # --- requests and replies: one of each on a stream --------------------------------------------
@@ -337,8 +370,8 @@ class Push:
 
     peers: tuple[Peer, ...]
     wanted: tuple[Name, ...] | None = ()
-    """Names of the members whose records are requested; ``None`` requests all living members and
-    all events, as a new member does."""
+    """Names of the members whose records are requested; ``None`` requests all living members,
+    as a new member does."""
     events: tuple[UserEvent | Query, ...] = ()
     missing: tuple[EventKey, ...] = ()
     """Keys of the events and queries that are requested."""
@@ -347,6 +380,9 @@ class Push:
     records: tuple[RecordDelta, ...] = ()
     records_wanted: tuple[RecordVersion, ...] = ()
     """The sender's versions of the published records whose later changes it requests."""
+    counts: tuple[EventCount, ...] | None = None
+    """The sender's counts of user events, if these are compared. `events` then has all that the
+    sender remembers and the receiver may lack, and a request asks for the same in return."""
 
 
 @frozen
@@ -389,7 +425,7 @@ class Digest:
     """Reply: the member lists differ; these are the versions of the replying member's records."""
 
     versions: tuple[Version, ...]
-    events: tuple[EventKey, ...] = ()
+    counts: tuple[EventCount, ...] = ()
     clock: int = 0
     records: tuple[RecordVersion, ...] = ()
 

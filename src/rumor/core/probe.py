@@ -16,7 +16,7 @@ dead. A member with poor local health lengthens its probe interval and its probe
 
 from __future__ import annotations
 
-from rumor.core import anti_entropy, reachability
+from rumor.core import anti_entropy, reachability, self_check
 from rumor.core.coordinates import is_sound
 from rumor.core.effects import SendReply, SendRequest
 from rumor.core.messages import (
@@ -24,13 +24,14 @@ from rumor.core.messages import (
     Address,
     Nack,
     Name,
+    Peer,
     Ping,
     PingRequest,
     Reply,
     StreamAck,
     StreamPing,
 )
-from rumor.core.state import Due, Probe, Relay, State, is_live
+from rumor.core.state import Due, Fault, Probe, Relay, State, is_live
 from rumor.core.updates import accuse
 
 NACK_FRACTION = 0.8
@@ -60,11 +61,12 @@ def begin_period(state: State) -> None:
     if scale == 1 and state.members.size == len(state.members):
         _postpone_chores(state)
     state.counts.probes += 1
-    address = state.members.view[target].address
-    probe = state.probe = Probe(state.next_sequence(), target, address, state.now, scale)
+    peer = state.members.view[target]
+    probe = Probe(state.next_sequence(), target, peer.address, peer.run_id, state.now, scale)
+    state.probe = probe
     state.schedule.set((Due.ACK, 0), state.now + scale * config.probe_timeout)
     ping = Ping(probe.sequence, state.me, target, anti_entropy.fingerprint_for_ping(state))
-    state.send(address, ping, recipient=target)
+    state.send(peer.address, ping, recipient=target)
 
 
 def _postpone_chores(state: State) -> None:
@@ -83,8 +85,7 @@ def ask_helpers(state: State) -> None:
     target = state.members.get(probe.target)
     if target is None:
         return
-    without = {probe.target, *state.suspicions}
-    for helper in state.members.sample(config.indirect_probes, state.random, without=without):
+    for helper in _choose_helpers(state, probe.target):
         probe.helpers[helper.name] = False
         request = PingRequest(probe.sequence, state.me, probe.target, target.address)
         state.send(helper.address, request, recipient=helper.name)
@@ -100,9 +101,25 @@ def ask_helpers(state: State) -> None:
     state.schedule.set((Due.PROBE, 0), end)
 
 
+def _choose_helpers(state: State, target: Name) -> list[Peer]:
+    """Choose helpers that are not suspected, and prefer those that owe no answer.
+
+    After a mass failure the survivors thus find each other, and share what they have detected.
+    """
+    count, silent = state.config.indirect_probes, state.awareness.silent
+    without = {target, *state.suspicions}
+    helpers = state.members.sample(count, state.random, without={*without, *silent})
+    if silent and len(helpers) < count:
+        without.update(helper.name for helper in helpers)
+        helpers += state.members.sample(count - len(helpers), state.random, without=without)
+    return helpers
+
+
 def on_ping(state: State, source: Address, ping: Ping) -> None:
     """Answer a ping at the address that it came from."""
     if ping.target == state.me:
+        state.awareness.note_alive(ping.source)
+        self_check.disprove(state, Fault.ADDRESS)
         has_coordinate = ping.sequence % COORDINATE_EVERY == 0
         ack = Ack(ping.sequence, state.me, state.vivaldi.point if has_coordinate else None)
         state.send(source, ack, recipient=ping.source)
@@ -126,6 +143,8 @@ def on_ping_request(state: State, source: Address, request: PingRequest) -> None
 
 def on_ack(state: State, ack: Ack) -> None:
     """End the probe that an ack belongs to, or relay it."""
+    state.awareness.note_alive(ack.source)
+    self_check.disprove(state, Fault.DATAGRAMS)
     probe = state.probe
     if probe is not None and (probe.sequence, probe.target) == (ack.sequence, ack.source):
         state.probe = None
@@ -173,6 +192,8 @@ def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
     ):
         state.probe = None
         state.counts.probes_by_stream += 1
+        state.awareness.silent.pop(probe.target, None)
+        self_check.note_sign(state, Fault.DATAGRAMS, probe.sequence)
         reachability.on_indirect_answer(state, probe.target)
         # Pings carry the member list's fingerprint, but they are being lost. Use a stream instead.
         anti_entropy.compare_with(state, probe.target)
@@ -180,6 +201,8 @@ def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
 
 def on_nack(state: State, nack: Nack) -> None:
     """Note that a helper received the ping request: this member's own link works."""
+    state.awareness.note_alive(nack.source)
+    self_check.disprove(state, Fault.DATAGRAMS)
     probe = state.probe
     if probe is not None and probe.sequence == nack.sequence and nack.source in probe.helpers:
         probe.helpers[nack.source] = True
@@ -198,7 +221,13 @@ def forget_relay(state: State, sequence: int) -> None:
 
 
 def _next_target(state: State) -> Name | None:
-    """Return the next living member; after a complete round, shuffle the list (§4.3)."""
+    """Return the next living member; after a complete round, shuffle the list (§4.3).
+
+    A helper that did not answer comes first: it may have died together with the last target.
+    """
+    for name in state.awareness.silent:
+        if name not in state.suspicions:
+            return name
     for _ in range(2):
         while state.probe_order:
             name = state.probe_order.pop()
@@ -210,16 +239,18 @@ def _next_target(state: State) -> Name | None:
 
 
 def _fail(state: State, probe: Probe) -> None:
-    """Lower the local health, and suspect the target."""
+    """Note the answers that are missing, and suspect the target."""
     state.probe = None
     state.schedule.cancel((Due.ACK, 0))
     target = state.members.get(probe.target)
     if target is None or not is_live(state, probe.target):
         return
-    if target.address != probe.address:
-        return  # it has moved, and the probe went to its former address
+    if (target.address, target.run_id) != (probe.address, probe.run_id):
+        return  # it has moved or restarted, and the ping went to its former process
     state.counts.probes_failed += 1
-    missed = sum(not has_answered for has_answered in probe.helpers.values())
-    state.awareness.worsen(1 + missed)
+    state.awareness.note_silence(probe.target)
+    for helper, has_answered in probe.helpers.items():
+        if not has_answered and is_live(state, helper):
+            state.awareness.note_silence(helper)
     if not state.has_left:
         accuse(state, target.name, since=probe.started)

@@ -21,11 +21,12 @@ from __future__ import annotations
 
 from math import ceil, log10
 
+from rumor.core.broadcasts import Priority
 from rumor.core.effects import CollectAnswer, Completed, Deliver, Reject
 from rumor.core.events import QueryRequested
 from rumor.core.messages import Query, QueryAck, QueryAnswer, QueryRelay
 from rumor.core.state import Due, OpenQuery, State, is_live
-from rumor.core.user_events import is_overloaded, remember
+from rumor.core.user_events import advance_clock, is_overloaded
 
 QUERY_INTERVALS = 16
 """A query is open for this many gossip intervals, times log10(members + 1) rounded up."""
@@ -52,7 +53,7 @@ def send_query(state: State, requested: QueryRequested) -> None:
     query = Query(
         state.clock + 1,
         mine.name,
-        mine.incarnation,
+        state.series,
         sequence,
         requested.name,
         requested.payload,
@@ -70,9 +71,12 @@ def send_query(state: State, requested: QueryRequested) -> None:
 
 def on_query(state: State, query: Query) -> None:
     """Pass on a query if it is new, and deliver it if this member matches its filters."""
-    if not remember(state, state.queries, query) or query.clock <= state.clock_before:
+    if not advance_clock(state, query.clock) or not state.queries.is_new(query.key):
         return
-    if state.has_left or not _matches(state, query):
+    for dropped in state.queries.add(query, state.config.events_max):
+        state.stop_spreading(dropped)
+    state.backlog.put(query.key, state.encode(query), Priority.EVENT)
+    if query.clock <= state.clock_before or state.has_left or not _matches(state, query):
         return
     if query.acks:
         _send_answer(state, query, QueryAck(query.sequence, state.me))

@@ -10,7 +10,7 @@ detector), :mod:`~rumor.core.updates` (member list), :mod:`~rumor.core.anti_entr
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from enum import IntEnum, auto
+from enum import Enum, IntEnum, auto
 from math import inf
 from random import Random
 from typing import TypeAlias
@@ -23,6 +23,7 @@ from rumor.core.broadcasts import Backlog, Priority
 from rumor.core.coordinates import Vivaldi
 from rumor.core.effects import Effect, Send
 from rumor.core.history import History
+from rumor.core.ledger import Ledger, SeriesKey
 from rumor.core.members import LIVE, Members, update_of
 from rumor.core.messages import (
     Ack,
@@ -36,7 +37,6 @@ from rumor.core.messages import (
     Message,
     Name,
     Ping,
-    Query,
     UserEvent,
 )
 from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
@@ -66,11 +66,33 @@ class Due(IntEnum):
     JOIN = auto()
     LEAVE = auto()
     QUERY = auto()  # accept no more answers to a query
+    GAPS = auto()  # look for user events that are missing
     RECORD_BATCH = auto()
     RECORD_REQUEST = auto()
 
 
 Timer: TypeAlias = tuple[Due, Name | int]
+
+
+class Fault(Enum):
+    """The ways in which a member can be half reachable; see :mod:`rumor.core.self_check`."""
+
+    ADDRESS = (
+        "others suspect it again and again, and their pings never arrive; it probably advertises "
+        "a wrong address: check `advertise`, and NAT or a firewall in front of it"
+    )
+    DATAGRAMS = (
+        "its pings are answered over TCP only, so gossip is slow; check that no firewall blocks "
+        "UDP on its port"
+    )
+    STREAMS_IN = (
+        "others reach it over UDP but not over TCP, so large records and missed events may not "
+        "be exchanged; check that no firewall blocks TCP to its port"
+    )
+    STREAMS_OUT = (
+        "it reaches others over UDP but not over TCP, so large records and missed events may not "
+        "be exchanged; check that no firewall blocks its outgoing TCP connections"
+    )
 
 
 @define
@@ -81,6 +103,8 @@ class Probe:
     target: Name
     address: Address
     """The address to which the ping was sent."""
+    run_id: RunId
+    """The process for which the ping was meant."""
     started: float
     scale: int
     """The factor by which local health stretches the probe's times."""
@@ -161,6 +185,15 @@ class OpenQuery:
 
 
 @frozen
+class Gap:
+    """Some user events of a series, up to the number `highest`, are missing."""
+
+    highest: int
+    periods: int = 0
+    """The number of reviews that have found it open."""
+
+
+@frozen
 class Missing:
     """A version of published records that is requested from `source` unless it arrives by `due`."""
 
@@ -229,6 +262,9 @@ class State:
     now: float
     sequence: int
     tags_of: Callable[[bytes], Mapping[str, str]]
+    series: int
+    """The series of this member's user events."""
+    ledger: Ledger
     overhead: int = 0
     """Bytes in each datagram that the driver needs."""
     has_cluster_name: bool = True
@@ -238,14 +274,16 @@ class State:
     ihaves: Backlog[EventKey] = field(factory=Backlog)
     """Keys of events that are no longer sent; see :mod:`rumor.core.lazy_push`."""
     records: Records = field(factory=Records)
-    user_events: History[UserEvent] = field(factory=History)
-    queries: History[Query] = field(factory=History)
+    user_events: dict[EventKey, UserEvent] = field(factory=dict)
+    """The latest user events, in the order of their arrival."""
+    gaps: dict[SeriesKey, Gap] = field(factory=dict)
+    queries: History = field(factory=History)
     open_queries: dict[int, OpenQuery] = field(factory=dict)
     """Queries of this member, by sequence number."""
     clock: int = 0
     """The Lamport clock for user events and queries."""
     clock_before: int = 0
-    """The clock when the former process with this name ended; it delivered all earlier events."""
+    """The clock when the former process with this name ended; earlier queries are outdated."""
     vivaldi: Vivaldi = field(init=False)
     coordinates: dict[Name, Coordinate] = field(factory=dict)
     schedule: Schedule[Timer] = field(factory=Schedule)
@@ -271,6 +309,10 @@ class State:
     """For members with recent indirect answers, whether each recent probe was indirect."""
     indirect_answers: dict[Name, int] = field(factory=dict)
     """For each member, how many probes in a row it answered only indirectly."""
+    signs: dict[Fault, set[Name | int]] = field(factory=dict)
+    """The signs of each fault since it was last disproved; the sets are never iterated."""
+    faults: dict[Fault, None] = field(factory=dict)
+    """The faults that were reported to the user."""
     conflicts: dict[Name, float] = field(factory=dict)
     """The time from which a name that is used twice is reported again."""
     rivals: dict[Name, Address] = field(factory=dict)
@@ -320,6 +362,11 @@ class State:
         message = Gossip()
         gossip = tuple(map(self.encode, items))
         self.effects.append(Send(to, recipient, message, self.encode(message), gossip))
+
+    def stop_spreading(self, key: EventKey) -> None:
+        """Neither send nor announce a user event or a query that is no longer remembered."""
+        self.backlog.remove(key)
+        self.ihaves.remove(key)
 
     def shorten_suspicion(self, name: Name) -> None:
         """Let a suspicion last for the shortest time, as if it had been confirmed often enough."""

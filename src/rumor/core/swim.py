@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from random import Random
+from zlib import crc32
 
 from attrs import frozen
 
@@ -33,6 +34,7 @@ from rumor.core import (
     queries,
     reachability,
     records,
+    self_check,
     updates,
     user_events,
 )
@@ -56,6 +58,7 @@ from rumor.core.events import (
     RequestReceived,
     SeedResolved,
 )
+from rumor.core.ledger import Ledger
 from rumor.core.members import Members, update_of
 from rumor.core.messages import (
     META_BYTES_MAX,
@@ -66,6 +69,7 @@ from rumor.core.messages import (
     Compare,
     Coordinate,
     Dead,
+    EventCount,
     Gossip,
     GossipItem,
     Health,
@@ -87,12 +91,13 @@ from rumor.core.messages import (
     Reply,
     Request,
     StreamAck,
+    StreamFailed,
     StreamPing,
     Suspect,
     UserEvent,
 )
 from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
-from rumor.core.state import Due, State, Timer
+from rumor.core.state import Due, Fault, State, Timer
 
 
 @frozen
@@ -114,7 +119,8 @@ class Statistics:
     probes_by_stream: int
     """Probes that were answered over a stream only: datagrams are blocked in one direction."""
     unreachable: int
-    """Members that answer several probes in a row only through others or over a stream."""
+    """Members that answer several probes in a row only through others or over a stream, and this
+    one if it is only half reachable."""
     refutations: int
     exchanges: int
     refused: int
@@ -138,6 +144,7 @@ class Swim:
         tags_of: reads metadata, for queries with filters.
         overhead: bytes of each datagram that the driver needs.
         clock: the Lamport clock at which the former process of this member ended.
+        event_counts: the counts of user events at which that process ended.
         has_cluster_name: false if clusters are distinguished by their seeds; see `rumor.core.join`.
 
     """
@@ -153,6 +160,7 @@ class Swim:
         tags_of: Callable[[bytes], Mapping[str, str]] = no_tags,
         overhead: int = 0,
         clock: int = 0,
+        event_counts: Iterable[EventCount] = (),
         has_cluster_name: bool = True,
     ) -> None:
         if not 1 <= len(me.name.encode()) <= NAME_BYTES_MAX:
@@ -169,6 +177,8 @@ class Swim:
             awareness=Awareness(config.tuning.awareness_max),
             now=now,
             tags_of=tags_of,
+            series=crc32(f"{me.run_id} {now}".encode()),  # also new if `random` has the same seed
+            ledger=Ledger(event_counts),
             overhead=overhead,
             has_cluster_name=has_cluster_name,
             clock=clock,
@@ -231,9 +241,18 @@ class Swim:
 
     @property
     def user_events(self) -> tuple[UserEvent, ...]:
-        """The user events that are remembered, except those that an earlier process delivered."""
-        state = self._state
-        return tuple(e for e in state.user_events.events if e.clock > state.clock_before)
+        """The user events that are remembered, in the order of their keys."""
+        return user_events.events_after(self._state, ())
+
+    @property
+    def event_counts(self) -> tuple[EventCount, ...]:
+        """The counts of user events, which a later process of this member should continue."""
+        return self._state.ledger.counts
+
+    @property
+    def faults(self) -> list[str]:
+        """The likely causes for which this member is only half reachable now."""
+        return [fault.value for fault in self._state.faults]
 
     @property
     def clock(self) -> int:
@@ -273,7 +292,7 @@ class Swim:
             probes=counts.probes,
             probes_failed=counts.probes_failed,
             probes_by_stream=counts.probes_by_stream,
-            unreachable=reachability.unreachable(state),
+            unreachable=reachability.unreachable(state) + bool(state.faults),
             refutations=counts.refutations,
             exchanges=counts.exchanges,
             refused=counts.refused,
@@ -292,10 +311,13 @@ def _on_event(state: State, event: Event) -> None:
                 lazy_push.on_ihaves(state, source, message, items)
         case RequestReceived(call, request):
             isolation.on_message(state)
+            self_check.disprove(state, Fault.STREAMS_IN)
+            self_check.disprove(state, Fault.ADDRESS)
             _on_request(state, call, request)
         case ReplyReceived(ticket, reply):
             _end_ticket(state, ticket)
             isolation.on_message(state)
+            self_check.disprove(state, Fault.STREAMS_OUT)
             _on_reply(state, ticket, reply)
         case RequestFailed(ticket):
             _end_ticket(state, ticket)
@@ -344,6 +366,8 @@ def _on_items(state: State, message: Message, items: Iterable[GossipItem]) -> No
                 updates.on_update(state, item)
             case UserEvent():
                 user_events.on_event(state, item)
+            case EventCount():
+                user_events.on_count(state, item)
             case Query():
                 queries.on_query(state, item)
             case IHave():
@@ -365,6 +389,8 @@ def _on_message(state: State, source: Address, message: Message) -> None:
             probe.on_ping_request(state, source, message)
         case Nack():
             probe.on_nack(state, message)
+        case StreamFailed():
+            self_check.on_report(state, source, message)
         case QueryAck() | QueryAnswer():
             queries.on_answer(state, message)
         case QueryRelay():
@@ -408,6 +434,8 @@ def _on_timer(state: State, timer: Timer) -> None:
             updates.on_suspicion_expired(state, name)
         case (Due.GOSSIP, _):
             state.gossip_round()
+        case (Due.GAPS, _):
+            anti_entropy.close_gaps(state)
         case (Due.RECORD_BATCH, _):
             records.send_batch(state)
         case (Due.RECORD_REQUEST, _):

@@ -16,7 +16,7 @@ from typing import assert_never
 
 from attrs import evolve
 
-from rumor.core import conflicts, records
+from rumor.core import conflicts, records, self_check
 from rumor.core.broadcasts import Priority
 from rumor.core.effects import (
     Failed,
@@ -42,7 +42,7 @@ from rumor.core.messages import (
     Suspect,
     Update,
 )
-from rumor.core.state import LEAP_MAX, Due, State
+from rumor.core.state import LEAP_MAX, Due, Fault, State
 from rumor.core.suspicion import Suspicion, suspicion_time
 
 
@@ -101,6 +101,9 @@ def replace_record(state: State, peer: Peer, *, spread: bool = True) -> None:
     if peer.health is not Health.SUSPECT:
         state.suspicions.pop(name, None)
         state.schedule.cancel((Due.SUSPICION, name))
+        if peer.health is Health.ALIVE and held is not None and held.run_id == peer.run_id:
+            state.awareness.note_alive(name)
+        state.awareness.silent.pop(name, None)
     if peer.health in LIVE:
         state.schedule.cancel((Due.REAP, name))
         state.corrected.pop(name, None)
@@ -281,6 +284,7 @@ def _refute(state: State, incarnation: Incarnation) -> None:
         if not state.has_left:
             state.counts.refutations += 1
             state.awareness.worsen()  # Lifeguard: a member that is accused may be slow
+            self_check.note_sign(state, Fault.ADDRESS, incarnation)
     elif state.me not in state.backlog:
         # It was refuted before, but the accuser has missed that.
         state.backlog.put(state.me, state.encode(update_of(mine)), Priority.REFUTATION)

@@ -1,28 +1,36 @@
-"""User events: messages of users to all members, delivered once and ordered by a logical clock.
+"""User events: messages of users to all members, delivered once or reported as lost.
 
-An event is identified by its origin, the origin's incarnation, and a sequence number that starts at
-a random value. So two equal events are two events, also across a restart. It also carries the
-origin's Lamport clock ("Time, Clocks, and the Ordering of Events in a Distributed System", CACM
-1978): "each process increments its clock between any two successive events", and a member that
-receives an event sets its own clock to at least the same value. So an effect has a later clock than
-its cause, and (clock, identity) is an order on which all members agree.
+An event is identified by its origin, a series and its number in that series
+(:mod:`rumor.core.ledger`). So two equal events are two events, also across a restart. It also
+carries the origin's Lamport clock ("Time, Clocks, and the Ordering of Events in a Distributed
+System", CACM 1978): "each process increments its clock between any two successive events", and a
+member that receives an event sets its own clock to at least the same value. So an effect has a
+later clock than its cause, and (clock, identity) is an order on which all members agree.
 
-Each member remembers the latest ``events_max`` events in this order. They show which events were
-received already, and are sent to new members in an exchange. Events that are older than all of them
-are refused, because they may have been delivered before: a process delivers an event at
-most once.
+Each member remembers the last ``events_max`` events that it has received, for members that have
+missed them. A member learns that it has missed an event in one of two ways:
 
-A member that knows the clock at which its predecessor ended delivers only later events. It still
-remembers the others, so that its list is equal to those of the other members.
+- *Another member's count is higher.* The fingerprint of :mod:`rumor.core.anti_entropy` covers the
+  counts, so this finds the last events of a series too, also after their origin has died. The
+  exchange brings all events that the other member remembers. The rest is lost.
+- *A later event of the series arrives.* The member asks others in each protocol period. If none has
+  the missing event after :data:`GAP_PERIODS`, it is lost.
+
+In both cases the user gets ``EventsLost``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from rumor.core.broadcasts import Priority
-from rumor.core.effects import Completed, Deliver
-from rumor.core.history import E, History
-from rumor.core.messages import UserEvent
-from rumor.core.state import LEAP_MAX, State
+from rumor.core.effects import Completed, Deliver, EventsLost
+from rumor.core.ledger import AHEAD_MAX, SERIES_MAX, Series, SeriesKey
+from rumor.core.messages import EventCount, UserEvent
+from rumor.core.state import LEAP_MAX, Due, Gap, State
+
+GAP_PERIODS = 8
+"""Protocol periods for which a member tries to get an event that it has missed."""
 
 
 def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
@@ -30,17 +38,33 @@ def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
     if is_overloaded(state):
         state.effects.append(Completed(tag, 0))
         return
-    mine = state.members.myself
-    number = state.next_sequence()
-    clock = state.clock + 1
-    on_event(state, UserEvent(clock, mine.name, mine.incarnation, number, name, payload))
+    mine = state.ledger.get((state.me, state.series))
+    if mine is None:  # there was no event yet, or none for so long that the series was dropped
+        state.series += 1
+    number = 1 if mine is None else mine.highest + 1
+    on_event(state, UserEvent(state.clock + 1, state.me, state.series, number, name, payload))
     state.effects.append(Completed(tag, 1))
 
 
 def on_event(state: State, event: UserEvent) -> None:
-    """Deliver an event and pass it on, if it is new."""
-    if remember(state, state.user_events, event) and event.clock > state.clock_before:
-        state.effects.append(Deliver(event))
+    """Deliver an event, remember it and pass it on, if it is new."""
+    if not advance_clock(state, event.clock) or not state.ledger.is_new(*event.key):
+        return
+    key = event.origin, event.series
+    series = state.ledger.open(key, event.clock)
+    if series is None:
+        return
+    series.add(event.sequence)
+    state.effects.append(Deliver(event))
+    state.user_events[event.key] = event
+    state.backlog.put(event.key, state.encode(event), Priority.EVENT)
+    if len(state.user_events) > state.config.events_max:
+        oldest = next(iter(state.user_events))
+        del state.user_events[oldest]
+        state.stop_spreading(oldest)
+    if len(series.ahead) > AHEAD_MAX:
+        _report(state, series.give_up(series.highest))
+    _watch_gap(state, key, series)
 
 
 def is_overloaded(state: State) -> bool:
@@ -58,12 +82,76 @@ def advance_clock(state: State, clock: int) -> bool:
     return True
 
 
-def remember(state: State, history: History[E], event: E) -> bool:
-    """Add an event or a query to its history and pass it on; return false if it is not new."""
-    if not advance_clock(state, event.clock) or not history.is_new(event.key):
-        return False
-    for dropped in history.add(event, state.config.events_max):
-        state.backlog.remove(dropped)
-        state.ihaves.remove(dropped)
-    state.backlog.put(event.key, state.encode(event), Priority.EVENT)
-    return True
+# --- exchanges --------------------------------------------------------------------------------
+
+
+def events_after(state: State, counts: Iterable[EventCount]) -> tuple[UserEvent, ...]:
+    """Return the remembered events that a member with these counts may lack, in their order."""
+    theirs = {(one.name, one.series): one.count for one in counts}
+    return tuple(
+        event
+        for _, event in sorted(state.user_events.items())
+        if event.sequence > theirs.get((event.origin, event.series), 0)
+    )
+
+
+def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
+    """Add the series of another member, so that their events are accepted.
+
+    A process that sent events before it knew the cluster's clock gave its series an early one.
+    Full ledgers would drop that series at once, so it gets the present clock.
+    """
+    mine = state.me, state.series
+    if len(state.ledger) < SERIES_MAX <= len(counts) and state.ledger.get(mine) is not None:
+        state.ledger.open(mine, state.clock + 1)
+    for one in counts:
+        if advance_clock(state, one.clock):
+            state.ledger.open((one.name, one.series), one.clock)
+
+
+def after_exchange(state: State, counts: Iterable[EventCount]) -> None:
+    """Report the events that another member has counted, and no longer remembers."""
+    found = ((state.ledger.open((one.name, one.series)), one.count) for one in counts)
+    _report(state, sum(series.give_up(count) for series, count in found if series is not None))
+
+
+# --- gaps -------------------------------------------------------------------------------------
+
+
+def on_count(state: State, count: EventCount) -> None:
+    """Note a count that came in a datagram, without the events."""
+    key = count.name, count.series
+    series = state.ledger.open(key, count.clock) if advance_clock(state, count.clock) else None
+    if series is not None:
+        series.highest = max(series.highest, count.count)
+        _watch_gap(state, key, series)
+
+
+def review_gaps(state: State) -> bool:
+    """Give up the gaps that are too old; return true if a gap has lasted for a whole period."""
+    gaps, state.gaps = state.gaps, {}
+    lost = 0
+    for key, gap in gaps.items():
+        series = state.ledger.open(key)
+        if series is None:
+            continue
+        if gap.periods >= GAP_PERIODS:
+            lost += series.give_up(gap.highest)
+        if series.count < gap.highest:
+            state.gaps[key] = Gap(gap.highest, gap.periods + 1)
+        _watch_gap(state, key, series)
+    _report(state, lost)
+    return any(gap.periods > 1 for gap in state.gaps.values())
+
+
+def _watch_gap(state: State, key: SeriesKey, series: Series) -> None:
+    """Review a series in each period while events of it are missing."""
+    if series.count < series.highest:
+        state.gaps.setdefault(key, Gap(series.highest))
+        if (Due.GAPS, 0) not in state.schedule:
+            state.schedule.set((Due.GAPS, 0), state.now + state.config.probe_interval)
+
+
+def _report(state: State, lost: int) -> None:
+    if lost:
+        state.effects.append(EventsLost(lost))

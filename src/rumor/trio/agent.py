@@ -10,6 +10,7 @@ import trio
 
 from rumor.core.effects import (
     RecordChanged,
+    Unreachable,
 )
 from rumor.core.events import (
     BroadcastRequested,
@@ -189,7 +190,10 @@ class Agent(Driver):
         return found
 
     async def broadcast(self, name: str, payload: bytes = b"") -> None:
-        """Send a user event to all members. Each subscription gets it once, also at this member.
+        """Send a user event to all members.
+
+        Each subscription gets it once, also at this member, or else :class:`~rumor.EventsLost`. An
+        agent that has not found its cluster yet spreads the event when it has.
 
         Raises :class:`~rumor.errors.EventTooLarge` if the name takes more than 64 bytes or the
         payload more than 512, and :class:`~rumor.errors.Overloaded` while too many events wait.
@@ -260,6 +264,7 @@ class Agent(Driver):
         first: list[AgentEvent] = [
             *(event for peer in self._swim.members.values() for event in initial_events(peer)),
             *self._publisher.conflicts.values(),
+            *(Unreachable(self.members[self.name], cause) for cause in self._swim.faults),
             *self._swim.user_events,
         ]
         for owner, found in self.records().items() if records else ():

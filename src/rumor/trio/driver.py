@@ -19,6 +19,7 @@ from rumor.core.effects import (
     Completed,
     Deliver,
     Effect,
+    EventsLost,
     RecordChanged,
     Reject,
     ResolveSeeds,
@@ -163,7 +164,7 @@ class Driver:
             case ResolveSeeds():
                 for checksum in self._seeds.idle():
                     self._nursery.start_soon(self._resolve, None, checksum)
-            case RecordChanged():
+            case RecordChanged() | EventsLost():
                 self._publisher.publish(effect)
             case Deliver(event):
                 self._deliver(event)

@@ -11,6 +11,7 @@ from types import MappingProxyType
 
 import trio
 
+from quorumkit.addresses import parse_address
 from quorumkit.event_log import log_event
 from quorumkit.listeners import ANY_IPV6
 from quorumkit.nursery import background_tasks
@@ -40,8 +41,8 @@ RUN_ID_BITS = 32
 async def open_agent(
     name: Name,
     *,
-    bind: Address = ("127.0.0.1", 0),
-    advertise: Address | None = None,
+    bind: Address | str = ("127.0.0.1", 0),
+    advertise: Address | str | None = None,
     meta: Mapping[str, str] = MappingProxyType({}),
     seeds: Sequence[Seed] = (),
     config: Config | None = None,
@@ -58,10 +59,10 @@ async def open_agent(
 
     Args:
         name: unique in the cluster, 1 to 128 bytes.
-        bind: IP address and port for UDP and TCP; port 0 selects a free one. The host ``::`` stands
-            for all addresses of the machine, IPv6 and IPv4.
-        advertise: the address at which others reach this member, if `bind` is a wildcard or
-            behind NAT.
+        bind: ``"host:port"`` or a pair, for UDP and TCP; port 0 selects a free one. The host ``::``
+            stands for all addresses of the machine, IPv6 and IPv4.
+        advertise: the IP address and port at which others reach this member, if `bind` is a
+            wildcard or behind NAT.
         meta: metadata that all members see, at most 512 bytes when encoded.
         seeds: see :mod:`rumor.seeds`. The context begins soon after the first has answered, or when
             all have failed. The agent keeps trying them; :meth:`Agent.join` reports errors.
@@ -84,6 +85,8 @@ async def open_agent(
     require_trio("rumor")
     config = Config.lan() if config is None else config
     chance = random or Random()
+    bind = _address("bind", bind)
+    advertise = None if advertise is None else _address("advertise", advertise)
     _check(name, bind, advertise, cluster)
     if not isinstance(keyring, Keyring | None):
         raise ConfigError("keyring must be a `Keyring`, such as `Keyring(key)`, or None")
@@ -106,6 +109,7 @@ async def open_agent(
             tags_of=tags_of,
             overhead=0 if sealer is None else OVERHEAD_BYTES,
             clock=before.clock,
+            event_counts=before.counts.values(),
             has_cluster_name=cluster is not None and cluster_is_unique,
         )
         datagrams = DatagramTransport(name, port, wire, sealer, Traffic())
@@ -164,9 +168,14 @@ async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:
         await agent.rejoin(known)
 
 
+def _address(argument: str, address: Address | str) -> Address:
+    try:
+        return parse_address(address) if isinstance(address, str) else address
+    except ValueError as error:
+        raise ConfigError(f"{argument}: {error}; nothing was started") from error
+
+
 def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | None) -> None:
-    if isinstance(bind, str):
-        raise ConfigError(f"bind={bind!r} must be a host and a port, such as ('10.0.0.1', 7946)")
     try:
         check_name(name)
         if advertise is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 
 from attrs import define, field
 
@@ -29,7 +29,7 @@ class SeedList:
     _problems: dict[int, str] = field(factory=dict)
     """The last error of each seed that could not be resolved."""
     _resolving: dict[int, None] = field(factory=dict)
-    _has_warned: bool = False
+    _has_logged: bool = False
 
     def add(self, seeds: Iterable[Seed]) -> tuple[int, ...]:
         """Keep these seeds, all of them until the next call; return their checksums."""
@@ -71,20 +71,22 @@ class SeedList:
 
     def explain(self, me: Peer, checksums: Sequence[int], streams: StreamTransport) -> None:
         """Report a join without an answer: log that the agent found only itself, or raise."""
-        if not self._lead_only_to((me.address, *streams.own_addresses), checksums):
+        own = (me.address, *streams.own_addresses)
+        if not self._lead_only_to(own, checksums):
+            failures = self._failures(checksums, streams.failure, own)
             raise JoinFailed(
-                f"no seed answered ({self._failures(checksums, streams.failure)}). {me.name} runs "
+                f"no seed answered ({failures}). {me.name} runs "
                 "without them and tries them again; check the addresses, the cluster's name and "
                 "the keys",
             )
-        if not self._has_warned:
-            self._has_warned = True
+        if not self._has_logged:
+            self._has_logged = True
             text = (
                 "%(agent)s: the seeds (%(seeds)s) lead only to this agent itself; it is alone "
                 "until others join it, and resolves the seeds again"
             )
             seeds = ", ".join(map(self._text, checksums))
-            log_event(log, logging.WARNING, "alone", text, agent=me.name, seeds=seeds)
+            log_event(log, logging.INFO, "alone", text, agent=me.name, seeds=seeds)
 
     def _text(self, checksum: int) -> str:
         return seed_text(self._seeds[checksum]) if checksum in self._seeds else "a seed"
@@ -95,7 +97,9 @@ class SeedList:
         known = set(own)
         return not any(seed in self._problems for seed in checksums) and known >= set(addresses)
 
-    def _failures(self, checksums: Iterable[int], reason: Callable[[Address], str]) -> str:
+    def _failures(
+        self, checksums: Iterable[int], reason: Callable[[Address], str], own: Container[Address]
+    ) -> str:
         """Say why none of these seeds answered; `reason` knows why each address did not."""
         parts = []
         for checksum in checksums:
@@ -103,6 +107,7 @@ class SeedList:
             if checksum in self._problems:
                 parts.append(f"{text}: {self._problems[checksum]}")
             for address in self._addresses.get(checksum, []):
-                at = format_address(address)
-                parts.append(f"{at if at == text else f'{text} at {at}'}: {reason(address)}")
+                if address not in own:
+                    at = format_address(address)
+                    parts.append(f"{at if at == text else f'{text} at {at}'}: {reason(address)}")
         return "; ".join(parts)

@@ -11,12 +11,13 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import trio
+from attrs import astuple
 
 from quorumkit.event_log import log_event
 from rumor.core.messages import Address, Health, Name, Peer
 from rumor.core.swim import Swim
 from rumor.errors import ConfigError
-from rumor.snapshot import LEFT, MEMBER, NUMBERS, REMOVED, Record, SnapshotFile
+from rumor.snapshot import COUNT, LEFT, MEMBER, NUMBERS, REMOVED, Record, SnapshotFile
 
 log = logging.getLogger("rumor")
 
@@ -93,12 +94,20 @@ class SnapshotWriter:
             if name != state.name
             if (record := _record_of(name, swim.members, state.members)) is not None
         ]
+        records += self._count_records()
         me = swim.members[state.name]
         if me.health is Health.LEFT:
             return records if state.has_left else [*records, (LEFT,)]
         if (me.incarnation, swim.clock) != (state.incarnation, state.clock):
             records.append((NUMBERS, me.incarnation, swim.clock))
         return records
+
+    def _count_records(self) -> list[Record]:
+        """Return the records of the counts of user events that differ from the file."""
+        counts, written = self._swim.event_counts, self._file.state.counts
+        now = {(one.name, one.series): one for one in counts if one.count}
+        changed = [(COUNT, *astuple(one)) for key, one in now.items() if written.get(key) != one]
+        return [*changed, *((COUNT, *key, 0, 0) for key in written if key not in now)]
 
 
 def _record_of(

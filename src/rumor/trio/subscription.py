@@ -13,9 +13,18 @@ from attrs import define, field
 
 from quorumkit.addresses import format_address
 from quorumkit.event_log import log_event
-from rumor.core.effects import Conflicted, Failed, Left, Notification, Reaped, RecordChanged
+from rumor.core.effects import (
+    Conflicted,
+    EventsLost,
+    Failed,
+    Left,
+    Notification,
+    Reaped,
+    RecordChanged,
+    Unreachable,
+)
 from rumor.core.messages import Name
-from rumor.trio.view import AgentEvent, EventsLost, Member, event_of
+from rumor.trio.view import AgentEvent, Member, event_of
 
 log = logging.getLogger("rumor")
 
@@ -38,7 +47,7 @@ class Subscription:
     def put_nowait(self, event: AgentEvent) -> None:
         """Add an event, or count it as lost."""
         if self._lost or len(self._events) >= self._events_max:
-            self._lost += 1
+            self._lost += event.count if isinstance(event, EventsLost) else 1
         else:
             self._events.append(event)
         self._changed.set()
@@ -101,11 +110,15 @@ class Publisher:
         peer = notification.member
         kind = type(notification).__name__.lower()
         fields = {"agent": self.agent, "member": peer.name, "address": format_address(peer.address)}
-        level = logging.WARNING if isinstance(notification, Conflicted) else logging.INFO
+        level = logging.INFO
         text = f"%(agent)s: %(member)s {kind} (%(address)s)"
         if isinstance(notification, Conflicted):
             rival = format_address(notification.rival).replace("%", "%%")
             text += f": another agent at {rival} uses this name"
+            level = logging.WARNING
+        elif isinstance(notification, Unreachable) and notification.cause:
+            text += f": this agent is only half reachable: {notification.cause}"
+            level = logging.WARNING
         log_event(log, level, kind, text, **fields)
         event = event_of(notification)
         if isinstance(event, Conflicted):

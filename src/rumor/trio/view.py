@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 
 from rumor.core.effects import (
     Conflicted,
+    EventsLost,
     Failed,
     Joined,
     Left,
@@ -41,13 +42,6 @@ class Member:
     """The version of this record."""
     run_id: RunId = 0
     """Identifies the member's process: each one draws a new number when it starts."""
-
-
-@frozen
-class EventsLost:
-    """`count` events were dropped, because the subscriber read too slowly; see ``members``."""
-
-    count: int
 
 
 MembershipEvent: TypeAlias = (

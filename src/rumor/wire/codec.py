@@ -2,13 +2,13 @@
 
 A datagram has a version, a label, and one CBOR item (RFC 8949)::
 
-    01 label(4) [[kind, field, …], [[kind, field, …], …]]
+    04 label(4) [[kind, field, …], [[kind, field, …], …]]
                  └── message ───┘  └── gossip items ──┘
 
 A stream begins with the four bytes ``RUM1``, so that one TCP port can serve other protocols, too.
 Then it carries one frame in each direction: four bytes of length, and that many bytes::
 
-    00 oldest(1) newest(1) length(1) additions(length) 01 label(4) [kind, field, …]
+    00 oldest(1) newest(1) length(1) additions(length) 04 label(4) [kind, field, …]
     └────────────────── the offer ───────────────────┘
 
 The *offer* has the versions that the sender speaks (:mod:`quorumkit.versions`), and room for the
@@ -19,7 +19,7 @@ The *label* is a hash of the cluster's name and of the receiving member's name. 
 what was sent to the former owner of its address, or to another cluster. The label for any member,
 in which the member's name is empty, is accepted on streams only: it is used for seeds.
 
-With ``03`` in place of ``01``, the item is compressed (:mod:`rumor.wire.compression`). All members
+With ``05`` in place of ``04``, the item is compressed (:mod:`rumor.wire.compression`). All members
 can read that, and those that are configured to compress write it.
 
 Nothing is coerced: the text ``"5"`` is not a number, neither is ``True``. Numbers that are not
@@ -57,15 +57,16 @@ from rumor.wire.probes import read_probe, write_probe
 MAGIC: Final = b"RUM1"
 """The first bytes of every stream."""
 
-VERSION: Final = 1
-"""The only version that this release speaks, and the byte before the label."""
+VERSION: Final = 4
+"""The only version that this release speaks, and the byte before the label. It follows version 1,
+whose sealed and compressed datagrams began with 2 and 3."""
 _VERSION: Final = bytes((VERSION,))
 
 VERSIONS: Final = Versions(VERSION, VERSION)
 OFFER: Final = bytes((0, *VERSIONS, 0))
 """The first bytes of a frame."""
 
-COMPRESSED: Final = 3
+COMPRESSED: Final = 5
 """The byte before the label if the item is compressed; 2 begins a sealed datagram."""
 
 LABEL_BYTES: Final = 4

@@ -32,6 +32,7 @@ from rumor.core.messages import (
     Coordinate,
     Dead,
     Digest,
+    EventCount,
     EventKey,
     Gossip,
     GossipItem,
@@ -54,6 +55,7 @@ from rumor.core.messages import (
     Refused,
     Same,
     StreamAck,
+    StreamFailed,
     StreamPing,
     Suspect,
     UserEvent,
@@ -224,11 +226,11 @@ def _event_or_query(value: Any) -> UserEvent | Query:
 
 
 def _event_key(value: Any) -> EventKey:
-    clock, origin, incarnation, sequence = as_list(value, 4)
+    clock, origin, series, sequence = as_list(value, 4)
     return (
         check_natural(clock),
         check_name(origin),
-        check_natural(incarnation),
+        check_natural(series),
         check_natural(sequence),
     )
 
@@ -302,6 +304,15 @@ def _record_entry(value: Any) -> tuple[str, int, bytes | None]:
     return check_record_key(key), check_natural(version), _record_value(data)
 
 
+def _compared_counts(value: Any) -> tuple[EventCount, ...] | None:
+    return None if value is None else _event_counts(value)
+
+
+_EVENT_COUNTS: Final[Table] = {
+    10: (EventCount, (check_name, check_natural, check_natural, check_natural))
+}
+_event_counts: Final = each(lambda value: build(_EVENT_COUNTS, value))
+
 _STAMP: Final = (check_name, check_natural, check_natural)
 _RECORD_VERSIONS: Final[Table] = {8: (RecordVersion, _STAMP)}
 _RECORD_DELTAS: Final[Table] = {9: (RecordDelta, (*_STAMP, check_natural, each(_record_entry)))}
@@ -333,6 +344,7 @@ _PUSH: Final = (
     check_natural,
     _record_deltas,
     _record_versions,
+    _compared_counts,
 )
 
 _QUERY: Final = (
@@ -358,6 +370,7 @@ MESSAGES: Final[Table] = {
     **_ANSWERS,
     7: (QueryRelay, (check_name, _answer)),
     8: (RecordGossip, (check_name,)),
+    9: (StreamFailed, (check_name, _switch)),
 }
 GOSSIP_ITEMS: Final[Table] = {
     0: (Alive, (check_name, check_address, check_natural, _meta, check_natural)),
@@ -369,6 +382,7 @@ GOSSIP_ITEMS: Final[Table] = {
     6: (IHave, (check_natural, check_name, check_natural, check_natural)),
     7: (RecordChange, (*_STAMP, check_record_key, _record_value)),
     **_RECORD_VERSIONS,
+    **_EVENT_COUNTS,
 }
 _EXCHANGES: Final[Table] = {
     0: (Compare, (_fingerprint,)),
@@ -382,7 +396,7 @@ REQUESTS: Final[Table] = {
 REPLIES: Final[Table] = {
     0: (Same, ()),
     1: (Push, _PUSH),
-    2: (Digest, (each(_version), each(_event_key), check_natural, _record_versions)),
+    2: (Digest, (each(_version), _event_counts, check_natural, _record_versions)),
     3: (StreamAck, (check_name,)),
     4: (Refused, (_refusal,)),
 }

@@ -14,6 +14,7 @@ from tests.rumor.trio.test_seeds import Names
 @pytest.mark.usefixtures("loopback_addresses")
 async def test_servers_with_one_name_for_all_elect_a_leader(agents, unused_address, caplog):
     """At first the name has only the server's own address; another seed never resolves."""
+    caplog.set_level("INFO", "rumor")
     _, port = parse_address(unused_address)
     names = Names(servers=["127.0.0.2"])
     trio.socket.set_custom_hostname_resolver(names)

@@ -1,4 +1,4 @@
-"""The memory of user events."""
+"""The memory of queries, and the ledger of user events."""
 
 from __future__ import annotations
 
@@ -7,42 +7,58 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.core.history import History
-from rumor.core.messages import EventKey, UserEvent
+from rumor.core.ledger import Series
+from rumor.core.messages import EventKey, Query
 
 
-def event(clock: int, origin: str = "a", sequence: int = 0) -> UserEvent:
-    """Make an event."""
-    return UserEvent(clock, origin, 0, sequence, "deploy", b"")
+def query(clock: int, origin: str = "a", sequence: int = 0) -> Query:
+    """Make a query."""
+    return Query(clock, origin, 0, sequence, "load", b"", ("10.0.0.1", 1), 1, acks=False, relays=0)
 
 
-events = st.builds(event, st.integers(0, 9), st.sampled_from("abc"), st.integers(0, 2))
+queries = st.builds(query, st.integers(0, 9), st.sampled_from("abc"), st.integers(0, 2))
 
 
 @pytest.mark.long
-@given(st.lists(events, max_size=60), st.integers(1, 8))
-def test_the_history_keeps_the_latest_events_and_detects_duplicates(
-    heard: list[UserEvent], count_max: int
+@given(st.lists(queries, max_size=60), st.integers(1, 8))
+def test_the_history_keeps_the_latest_queries_and_detects_duplicates(
+    heard: list[Query], count_max: int
 ) -> None:
     """The history keeps the greatest keys, in any order of arrival."""
-    memory, delivered = History[UserEvent](), list[EventKey]()
+    memory, delivered = History(), list[EventKey]()
     for one in heard:
         if memory.is_new(one.key):
             delivered.append(one.key)
             memory.add(one, count_max)
     everything = sorted({one.key for one in heard})
 
-    assert memory.keys == tuple(everything[-count_max:])
+    assert [key for key in everything if memory.get(key)] == everything[-count_max:]
     assert len(delivered) == len(set(delivered))
-    assert [one.key for one in memory.events] == list(memory.keys)
 
 
-def test_dropped_events_are_neither_new_nor_requested() -> None:
-    """An event older than the history may be a duplicate, so it is dropped."""
-    memory = History[UserEvent]()
+def test_dropped_queries_are_not_new() -> None:
+    """A query older than the history may be a duplicate, so it is dropped."""
+    memory = History()
     for clock in (5, 6, 7):
-        memory.add(event(clock), 2)
-    give, missing = memory.compare((event(4).key, event(5).key, event(7).key, event(9).key))
+        memory.add(query(clock), 2)
 
-    assert not memory.is_new(event(5).key)
-    assert memory.get(event(5).key) is None
-    assert (give, missing) == ([event(6)], [event(9).key])
+    assert [9] == [clock for clock in (4, 5, 7, 9) if memory.is_new(query(clock).key)]
+    assert memory.get(query(5).key) is None
+
+
+@given(st.lists(st.tuples(st.booleans(), st.integers(1, 20))))
+def test_each_event_of_a_series_is_delivered_or_given_up_once(
+    steps: list[tuple[bool, int]],
+) -> None:
+    """This holds in any order of arrival."""
+    series, accounted = Series(clock=0), 0
+    for has_arrived, number in steps:
+        if not has_arrived:
+            accounted += series.give_up(number)
+        elif number > series.count and number not in series.ahead:
+            series.add(number)
+            accounted += 1
+    accounted += series.give_up(series.highest)
+
+    assert accounted == series.count == max((number for _, number in steps), default=0)
+    assert not series.ahead

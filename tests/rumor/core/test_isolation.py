@@ -125,3 +125,14 @@ def test_a_suspended_machine_does_not_accuse_the_target_of_its_last_probe() -> N
     effects = bench.step(now=bench.now + 3600)
 
     assert [] == only(Suspected, effects)
+
+
+def test_the_pause_between_stretched_probes_is_no_isolation() -> None:
+    """A member with poor local health hears less often, and still reports a failure in time."""
+    bench = Bench(*"abcdefgh", "x", config=CALM)
+    bench.hear(*(Suspect("me", incarnation, "a") for incarnation in range(3)))
+    bench.hear(*(Suspect("x", 0, name) for name in "abcd"))
+    bench.run(SHORTEST - 1)
+    bench.hear()
+
+    assert "x" in [n.member.name for n in only(Failed, bench.run(SHORTEST + 0.01))]

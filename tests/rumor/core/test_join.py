@@ -47,7 +47,7 @@ def test_a_new_member_asks_all_seeds_for_the_whole_list() -> None:
     assert [address_of("a"), address_of("b")] == [request.to for request in requests]
     for request in requests:
         assert None is request.recipient
-        assert Join("me", 0, Push((record("me"),), None)) == request.request
+        assert Join("me", 0, Push((record("me"),), None, counts=())) == request.request
 
 
 def test_a_join_is_completed_when_all_seeds_have_answered_or_failed() -> None:

@@ -167,7 +167,7 @@ def test_a_paused_process_does_not_accuse_before_helpers_had_their_time() -> Non
 
 @pytest.mark.parametrize(("nacks", "score"), [(0, 4), (1, 3), (2, 2), (3, 1)])
 def test_a_failed_probe_and_each_missing_nack_worsen_local_health(nacks: int, score: int) -> None:
-    """A nack shows that our link works. Each helper that was asked counts once."""
+    """A nack shows that our link works. Each helper that was asked counts once, if it is alive."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     start = bench.now
@@ -176,8 +176,24 @@ def test_a_failed_probe_and_each_missing_nack_worsen_local_health(nacks: int, sc
     for name in [*helpers[:nacks], *helpers[:nacks], ping.target, "stranger"]:
         bench.hear(message=Nack(ping.sequence, name), now=start + 0.9)
     bench.run(start + 1.0)
+    assert bench.swim.statistics().health_score == 0  # all that are silent may be dead
 
+    for name in [*helpers, *helpers]:
+        bench.hear(message=Nack(ping.sequence, name))
+    bench.hear(alive(ping.target, 1))
     assert bench.swim.statistics().health_score == score
+
+
+def test_a_silent_helper_is_probed_next_and_not_asked_again() -> None:
+    """It may have died together with the target."""
+    bench = Bench(*"abcdefgh", config=CALM)
+    until_ping(bench)
+    start = bench.now
+    silent = {send.recipient for send in requests(bench.run(start + 0.5))}
+
+    assert until_ping(bench).target in silent
+    helpers = {send.recipient for send in requests(bench.run(start + 1.6))}
+    assert (3, set()) == (len(helpers), helpers & silent)
 
 
 def test_bad_local_health_stretches_interval_and_timeout() -> None:
@@ -360,3 +376,13 @@ def test_the_stream_can_be_left_out() -> None:
     until_ping(bench)
 
     assert only(SendRequest, bench.run(bench.now + 0.5)) == []
+
+
+def test_a_new_process_is_not_accused_for_a_ping_to_its_predecessor() -> None:
+    """The member has restarted at the same address while the probe was under way."""
+    bench = Bench("a", config=CALM)
+    until_ping(bench)
+    start = bench.now
+    bench.hear(evolve(alive("a", 1), run_id=7))
+
+    assert [] == only(Suspected, bench.run(start + 1.1))

@@ -31,6 +31,7 @@ from rumor.core.messages import (
     StreamPing,
 )
 from rumor.core.reachability import INDIRECT_MIN, RECENT_PROBES
+from rumor.core.state import Fault
 from rumor.testing.bench import SOMEWHERE, Bench, address_of, notifications, only
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.world import World
@@ -75,10 +76,12 @@ def test_answers_by_stream_only_are_reported_once() -> None:
     bench = two()
     told = [notifications(probe(bench, way="stream")) for _ in range(INDIRECT_MIN + 3)]
     peer = bench.peer("a")
+    me = bench.peer("me")  # it has no other member to tell whose datagrams are blocked
 
-    assert told == [[]] * (INDIRECT_MIN - 1) + [[Unreachable(peer)]] + [[]] * 3
-    assert bench.swim.statistics().unreachable == 1
-    assert notifications(probe(bench, way="straight")) == [Reachable(peer)]
+    both = [Unreachable(me, Fault.DATAGRAMS.value), Unreachable(peer)]
+    assert told == [[]] * (INDIRECT_MIN - 1) + [both] + [[]] * 3
+    assert bench.swim.statistics().unreachable == 2
+    assert notifications(probe(bench, way="straight")) == [Reachable(me), Reachable(peer)]
     assert notifications(probe(bench, way="straight")) == []
     assert bench.swim.statistics().unreachable == 0
 
@@ -105,6 +108,7 @@ def test_a_member_that_is_dead_or_gone_is_not_unreachable_any_more(end: type[Not
     bench = two()
     for _ in range(INDIRECT_MIN):
         probe(bench, way="stream")
+    bench.hear(message=Ack(0, "b"))  # datagrams of other members arrive
     effects = bench.fail("a") if end is Failed else bench.hear(Leave("a", 0))
     assert end in [type(n) for n in notifications(effects)]
     assert bench.swim.statistics().unreachable == 0

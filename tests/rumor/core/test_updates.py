@@ -154,7 +154,9 @@ def test_suspicion_times_count_live_members_only() -> None:
         ),
     )
     bench.hear(*(Dead(name, 0, "y") for name in names[:900]))
-    bench.run(13.0, dead=names[:900])
+    for second in range(1, 14):
+        bench.run(second, dead=names[:900])
+        bench.hear()  # this member is not isolated
     bench.hear(Suspect("n950", 0, "y"))
 
     assert bench.swim._state.suspicions["n950"].shortest == 8.0

@@ -9,13 +9,15 @@ from attrs import evolve
 
 from rumor.config import Config
 from rumor.core.anti_entropy import fingerprint
-from rumor.core.effects import Completed, Deliver, Effect, Send, SendReply, SendRequest
+from rumor.core.effects import Completed, Deliver, Effect, EventsLost, Send, SendReply, SendRequest
 from rumor.core.events import BroadcastRequested, ReplyReceived, RequestReceived
+from rumor.core.ledger import AHEAD_MAX
 from rumor.core.messages import (
     Alive,
     Compare,
     Dead,
     Digest,
+    EventCount,
     Join,
     Leave,
     Push,
@@ -26,6 +28,7 @@ from rumor.core.messages import (
 )
 from rumor.core.state import LEAP_MAX
 from rumor.core.suspicion import transmit_limit
+from rumor.core.user_events import GAP_PERIODS
 from rumor.testing.bench import Bench, address_of, alive, gossip_in, only
 from rumor.wire.codec import encode
 
@@ -156,7 +159,7 @@ def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -
         for send in only(Send, effects):
             datagrams += 1
             times_sent += encode(word) in send.gossip
-        flood = [foreign(sequence=number + i, payload=b"x" * 512) for i in range(20)]
+        flood = [foreign(sequence=number + i + 1, payload=b"x" * 512) for i in range(20)]
         number += 20
         effects = bench.hear(*flood)
         assert bench.swim.statistics().events_waiting >= 20
@@ -180,7 +183,7 @@ def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:
 
 
 def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
-    """Keys are compared in both directions, and afterwards nothing differs."""
+    """Counts are compared in both directions, and afterwards nothing differs."""
     one, two = Bench("b", config=QUIET), Bench("b", config=QUIET, seed=2)
     one.hear(foreign(sequence=1), foreign(sequence=2))
     two.hear(foreign(sequence=2), foreign(sequence=3))
@@ -190,16 +193,45 @@ def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
     (push,) = only(SendRequest, one.step(ReplyReceived(ask.ticket, answer.reply)))
     assert isinstance(push.request, Join)
     assert isinstance(push.request.request, Push)
-    assert (push.request.request.events, push.request.request.missing) == (
-        (foreign(sequence=1),),
-        (foreign(sequence=3).key,),
-    )
+    assert push.request.request.events == (foreign(sequence=1), foreign(sequence=2))
+    assert push.request.request.counts == (EventCount("z", 0, 2, 1),)
     effects = two.step(RequestReceived(2, push.request))
     (reply,) = only(SendReply, effects)
 
     assert delivered(effects) == [foreign(sequence=1)]
     assert delivered(one.step(ReplyReceived(push.ticket, reply.reply))) == [foreign(sequence=3)]
     assert one.swim.user_events == two.swim.user_events
-    keys = tuple(event.key for event in one.swim.user_events)
-    summary = Compare(fingerprint(two.swim.members.values(), keys, two.swim.clock))
+    counts = one.swim.event_counts
+    summary = Compare(fingerprint(two.swim.members.values(), counts, two.swim.clock))
     assert only(SendReply, two.step(RequestReceived(3, summary))) == [SendReply(3, Same())]
+
+
+def test_a_gap_that_no_member_can_fill_is_reported() -> None:
+    """The member asks another one after a period, and gives the event up after some more."""
+    bench = Bench("a", config=Config(exchange_interval=1e6, reconnect_interval=1e6))
+    bench.hear(foreign(sequence=1), foreign(sequence=3))
+    early = bench.run(GAP_PERIODS, dead=())
+    late = bench.run(GAP_PERIODS + 2, dead=())
+
+    assert [Compare] == [type(one.request) for one in only(SendRequest, early)]
+    assert ([], [EventsLost(1)]) == (only(EventsLost, early), only(EventsLost, late))
+    assert [] == delivered(bench.hear(foreign(sequence=2)))
+
+
+def test_events_that_overtake_each_other_are_not_reported() -> None:
+    """A gap is open all the time, but each one closes soon."""
+    bench = Bench("a", config=Config(exchange_interval=1e6, reconnect_interval=1e6))
+    effects = bench.hear(foreign(sequence=2))
+    for odd in range(1, 100, 2):
+        effects += bench.run(bench.now + 0.4, dead=())
+        effects += bench.hear(foreign(sequence=odd + 3), foreign(sequence=odd))
+
+    assert ([], []) == (only(EventsLost, effects), only(SendRequest, effects))
+
+
+def test_the_events_behind_a_gap_are_limited() -> None:
+    """The gap is given up before its time."""
+    bench = Bench(config=QUIET)
+    effects = bench.hear(*(foreign(sequence=2 + number) for number in range(AHEAD_MAX + 1)))
+
+    assert [EventsLost(1)] == only(EventsLost, effects)

@@ -509,6 +509,15 @@ async def test_a_slow_reader_learns_how_many_events_it_lost() -> None:
     assert [event async for event in subscription] == []
 
 
+async def test_a_slow_reader_also_learns_of_the_events_that_its_member_lost() -> None:
+    """The counts add up."""
+    subscription = Subscription((), events_max=0)
+    subscription.put_nowait(EventsLost(88))
+    subscription.put_nowait(EventsLost(2))
+
+    assert EventsLost(90) == await anext(subscription)
+
+
 async def test_subscriptions_end_with_the_agent(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
@@ -557,7 +566,7 @@ async def test_pending_calls_fail_when_the_agent_closes(
         ({"name": "a", "cluster": ""}, "cluster"),
         ({"name": "a", "keyring": bytes(16)}, "must be a `Keyring`"),
         ({"name": "a", "seeds": "127.0.0.1:1"}, "must be a list"),
-        ({"name": "a", "bind": "127.0.0.1:0"}, "a host and a port"),
+        ({"name": "a", "bind": "127.0.0.1"}, "bind: .* is not host:port"),
         ({"name": "a", "bind": ("::1", 0), "advertise": ("127.0.0.1", 1)}, "IPv6"),
         ({"name": "a", "bind": ("127.0.0.1", 0), "advertise": ("::1", 1)}, "IPv4"),
     ],

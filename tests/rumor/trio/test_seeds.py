@@ -164,6 +164,7 @@ async def test_seeds_that_lead_only_to_the_agent_itself_are_reported(
     autojump_clock: Clock, names: Names, run: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It is alone, and joins when the name lists another member, too."""
+    caplog.set_level("INFO", "rumor")
     names.names[NAME] = ["10.0.0.1"]
     async with run("a", "10.0.0.1", (NAME, PORT)) as a:
         assert "the seeds (pods.example:7946) lead only to this agent itself" in caplog.text

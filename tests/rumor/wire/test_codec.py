@@ -22,6 +22,7 @@ from rumor.core.messages import (
     Coordinate,
     Dead,
     Digest,
+    EventCount,
     Gossip,
     GossipItem,
     Health,
@@ -56,7 +57,7 @@ from rumor.wire.codec import LENGTH_BYTES, OFFER, Wire, decode_meta, encode, enc
 from rumor.wire.fields import NATURAL_MAX
 
 WIRE = Wire("c", "me")
-HEAD = b"\x01" + label("c", "me")
+HEAD = b"\x04" + label("c", "me")
 """Version and label of a datagram to this member."""
 
 GOSSIP = encode(Gossip())
@@ -111,12 +112,13 @@ queries = st.builds(
     st.lists(st.tuples(names, names), max_size=2).map(tuple),
 ).filter(lambda query: query.size <= QUERY_BYTES_MAX)
 ihaves = st.builds(IHave, naturals, names, naturals, naturals)
+counts = st.builds(EventCount, names, naturals, naturals, naturals)
 stamp = (names, naturals, naturals)
 values = st.none() | st.binary(max_size=40)
 record_items = st.builds(RecordVersion, *stamp) | st.builds(RecordChange, *stamp, names, values)
 deltas = st.builds(RecordDelta, *stamp, naturals, st.tuples(st.tuples(names, naturals, values)))
 items: st.SearchStrategy[GossipItem] = st.one_of(
-    updates, user_events, queries, ihaves, record_items
+    updates, user_events, queries, ihaves, counts, record_items
 )
 peers = st.one_of(
     st.builds(
@@ -135,6 +137,7 @@ pushes = st.builds(
     st.lists(event_keys, max_size=3).map(tuple),
     naturals,
     st.lists(deltas, max_size=1).map(tuple),
+    counts=st.none() | st.lists(counts, max_size=3).map(tuple),
 )
 exchanges = st.builds(Compare, st.binary(min_size=16, max_size=16)) | pushes
 requests: st.SearchStrategy[Request] = st.one_of(
@@ -149,7 +152,7 @@ replies: st.SearchStrategy[Reply] = st.one_of(
     st.builds(
         Digest,
         st.lists(st.builds(Version, names, naturals, healths, naturals), max_size=4).map(tuple),
-        st.lists(event_keys, max_size=3).map(tuple),
+        st.lists(counts, max_size=3).map(tuple),
         naturals,
     ),
     pushes,
@@ -291,9 +294,9 @@ def test_nothing_is_coerced(message: Any, gossip: Any) -> None:
 def test_records_must_make_sense(peer: Any) -> None:
     """A suspect has an accuser, an alive member has none, and there are four healths."""
     right = ["x", ["10.0.0.1", 1], 1, 0, b"", None, 0]
-    WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [right], [], [], [], 0, [], []]))
+    WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [right], [], [], [], 0, [], [], None]))
     with pytest.raises(ProtocolError):
-        WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [peer], [], [], [], 0, [], []]))
+        WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [peer], [], [], [], 0, [], [], None]))
 
 
 @pytest.mark.parametrize(

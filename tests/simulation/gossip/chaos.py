@@ -6,7 +6,8 @@ and these liveness properties are checked:
 ``Convergence``   all member lists become equal and correct: each running member is alive in all of
                   them, with its own incarnation, address and metadata, and no other is.
 ``Rest``          then no member is suspected, and there is nothing left to pass on.
-``Delivery``      every member delivers a user event that is sent now.
+``Loss``          each member has delivered each user event, or has reported it as lost.
+``Delivery``      every member delivers a user event that is sent now, and reports no loss.
 ``Leave``         a member that leaves now is reported by all as having left, by none as
                   failed.
 ``Completeness``  a member that crashes now is reported as failed by all.
@@ -48,6 +49,9 @@ REST = 60.0
 
 WORD = "word"
 """The content of user events. It often repeats, because equal events must not be merged."""
+
+BURST_MAX = 6
+"""The most user events that a member sends at once."""
 
 RECORDED_MAX = 500
 """Datagrams from the past that are kept to arrive again."""
@@ -132,6 +136,8 @@ class Chaos:
             return
         meta = self.random.randbytes(self.random.choice((0, 1, 20, 512)))
         self.world.start(name, meta=meta, seeds=[seed for seed in self.seeds if seed != name])
+        if "say" in self.faults.timed:
+            self.world.say(name, WORD, b"")  # before it knows the cluster's clock
 
     def _strike(self, kind: str) -> None:
         """Inject a fault and schedule its end."""
@@ -179,6 +185,13 @@ class Chaos:
                 world.describe(name, random.randbytes(random.choice((0, 1, 20, 512))))
             case "say":
                 world.say(name, WORD, random.randbytes(random.choice((0, 20, 512))))
+            case "burst":
+                for each in running:
+                    world.say(each, WORD, b"", times=random.randint(1, BURST_MAX))
+            case "last words":
+                world.say(name, WORD, b"", times=random.randint(1, BURST_MAX))
+                world.crash(name)
+                world.after(lasts, self._start, name)
             case "garbage":
                 self._garbage(name)
             case "replay":
@@ -230,6 +243,7 @@ class Chaos:
         self.world.run(AFTERMATH * self.period)
         self._await("Convergence", self._difference, within=SETTLING_MAX)
         self._rest()
+        self._losses()
         self._delivery()
         self._leaving()
         self._completeness()
@@ -277,6 +291,13 @@ class Chaos:
     def _accusations(self) -> Counter[tuple[str, Name]]:
         kinds = ("Suspected", "Failed", "Left")
         return Counter({key: n for key, n in self.notified.items() if key[0] in kinds})
+
+    def _losses(self) -> None:
+        """Check that no member has missed a user event without a report."""
+        world = self.world
+        names = [host.name for host in world.up()]
+        within = 10 + 6 * world.config.exchange_interval / self.period
+        self._await("Loss", lambda: world.deliveries.unreported(names), within=within)
 
     def _delivery(self) -> None:
         """Check that a user event reaches all members, by push-pull at the latest."""

@@ -29,6 +29,8 @@ TIMED = (
     "cut",
     "describe",
     "say",
+    "burst",
+    "last words",
     "move",
     "garbage",
     "replay",
@@ -100,6 +102,7 @@ def draw_config(random: Random) -> Config:
         reconnect_interval=period * random.choice((3, 10)),
         leave_timeout=period * 5,
         tombstone_time=period * random.choice((TOMBSTONE, 100_000.0)),
+        events_max=random.choice((4, 32, 512)),
         tuning=Tuning(
             awareness_max=random.choice((0, 3, 8)),
             suspicion_max_multiplier=random.choice((1.0, 6.0)),

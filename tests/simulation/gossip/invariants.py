@@ -42,6 +42,7 @@ from rumor.core.effects import (
     Conflicted,
     Deliver,
     Effect,
+    EventsLost,
     Failed,
     Joined,
     Left,
@@ -197,6 +198,8 @@ class Invariants:
         known = statistics.alive + statistics.suspect + statistics.dead + statistics.left
         if statistics.backlog > known:
             raise Violation("Bounds", f"{host.name}: {statistics.backlog} updates on {known}")
+        if statistics.events_waiting > self.config.events_max:
+            raise Violation("Bounds", f"{host.name}: {statistics.events_waiting} events wait")
         if known > len(self.highest):
             raise Violation("Bounds", f"{host.name} knows {known} of {len(self.highest)}")
         if not 0 <= statistics.health_score <= self.config.tuning.awareness_max:
@@ -312,6 +315,7 @@ _ORDERS = (
     ResolveSeeds,
     Completed,
     Deliver,
+    EventsLost,
     CollectAnswer,
     Reject,
     RecordChanged,

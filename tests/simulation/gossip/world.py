@@ -27,6 +27,7 @@ from rumor.core.effects import (
     Completed,
     Deliver,
     Effect,
+    EventsLost,
     Notification,
     RecordChanged,
     Reject,
@@ -230,9 +231,9 @@ class World:
             self.observer.described(host.name, host.address, meta)
         self.tell(host, [MetaChanged(meta)])
 
-    def say(self, name: Name, text: str, payload: bytes) -> None:
-        """Let a member send a user event."""
-        self.tell(self.hosts[name], [BroadcastRequested(3, text, payload)])
+    def say(self, name: Name, text: str, payload: bytes, *, times: int = 1) -> None:
+        """Let a member send a user event, or several equal ones."""
+        self.tell(self.hosts[name], [BroadcastRequested(3, text, payload)] * times)
 
     def crash(self, name: Name) -> None:
         """Kill the process of a member."""
@@ -359,6 +360,10 @@ class World:
             case Deliver(told):
                 self.counts["user events"] += 1
                 self.deliveries.delivered(self.now, host.name, told)
+            case EventsLost(count):
+                self.counts["user events lost"] += count
+                self.trace.note(self.now, host.name, f"has lost {count} events")
+                self.deliveries.lost(self.now, host.name, count)
             case RecordChanged():
                 self.counts["records changed"] += 1
             case CollectAnswer() | Reject():

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from tests.simulation.gossip.scenarios.coordinates import coordinates
 from tests.simulation.gossip.scenarios.events import events
+from tests.simulation.gossip.scenarios.failures import failures
 from tests.simulation.gossip.scenarios.grid import grid
 from tests.simulation.gossip.scenarios.isolation import isolation
 from tests.simulation.gossip.scenarios.join import join
@@ -24,6 +25,7 @@ SCENARIOS: dict[str, Callable[..., Result]] = {
     "events": events,
     "partition": partition,
     "isolation": isolation,
+    "failures": failures,
     "records": records,
     "swim": swim,
     "coordinates": coordinates,

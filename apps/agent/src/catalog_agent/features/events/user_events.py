@@ -93,6 +93,8 @@ class UserEvents(Part):
             async for one in news:
                 if isinstance(one, UserEvent):
                     self._take(one)
+                elif isinstance(one, rumor.EventsLost):
+                    log.warning("this agent has missed up to %d user events", one.count)
 
     def _take(self, received: UserEvent) -> None:
         try:

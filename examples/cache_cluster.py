@@ -1,0 +1,158 @@
+"""A cache cluster under asyncio, with consistent hashing and invalidation by gossip.
+
+Each key belongs to one living member, which caches it. A writer changes the database, and then
+tells all members, because they may disagree about the owner for a moment. A member that cannot know
+which keys have changed empties its cache. So it is stale only while it is cut off, and for a few
+seconds after that.
+
+The members run in one process on a network in memory, so that the example can cut one off. Leave
+out `open_port` and give each a `bind` address to run them on machines.
+
+Prints:
+    3 members cache 60 keys, each key once
+    cem is cut off, and misses 660 invalidations
+    after the partition no member has a stale value
+"""
+
+import asyncio
+from bisect import bisect
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from hashlib import blake2b
+
+from rumor import Config, EventsLost, Failed, Health, Joined, Left, Overloaded, Restarted, UserEvent
+from rumor.aio import Agent, Subscription, open_agent
+from rumor.testing import MemoryNetwork
+
+POINTS = 64
+"""Places of each member on the ring; more of them spread the keys more evenly."""
+
+DATABASE: dict[str, str] = {}
+"""Stands for the database that all members share."""
+
+
+def place(text: str) -> bytes:
+    """Return the place of a text on the ring; it is the same in all processes."""
+    return blake2b(text.encode(), digest_size=8).digest()
+
+
+class Cache:
+    """One member of the cluster."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.agent = agent
+        self.members = {agent.name}
+        self.values: dict[str, str] = {}
+        self._ring: list[tuple[bytes, str]] = []
+        self._invalidations = 0
+        self._build_ring()
+
+    def owner(self, key: str) -> str:
+        """Return the member to which requests for a key should go: the next one on the ring."""
+        return self._ring[bisect(self._ring, (place(key), "")) % len(self._ring)][1]
+
+    async def get(self, key: str) -> str:
+        """Return a value from the cache, or else from the database."""
+        if key in self.values:
+            return self.values[key]
+        before = self._invalidations
+        value = await asyncio.to_thread(DATABASE.__getitem__, key)
+        # An invalidation that arrived meanwhile may be about the value that was just read.
+        if before == self._invalidations and self.owner(key) == self.agent.name:
+            self.values[key] = value
+        return value
+
+    async def set(self, key: str, value: str) -> None:
+        """Change the database, and invalidate the key on all members."""
+        DATABASE[key] = value
+        self._invalidate(key)
+        while True:
+            try:
+                return await self.agent.broadcast("invalidate", key.encode())
+            except Overloaded:
+                await asyncio.sleep(0.1)
+
+    async def follow(self, events: Subscription) -> None:
+        """Keep the ring and the cached values current."""
+        async for event in events:
+            match event:
+                case UserEvent(name="invalidate", payload=key):
+                    self._invalidate(key.decode())
+                case Joined():
+                    await self._read_members()
+                case EventsLost() | Failed() | Left() | Restarted():
+                    # A process that has ended may have written without telling any other member.
+                    self._invalidate(*self.values)
+                    await self._read_members()
+
+    def _invalidate(self, *keys: str) -> None:
+        self._invalidations += 1
+        for key in keys:
+            self.values.pop(key, None)
+
+    async def _read_members(self) -> None:
+        members = (await self.agent.members).values()
+        self.members = {one.name for one in members if one.health in (Health.ALIVE, Health.SUSPECT)}
+        self._build_ring()
+        self._invalidate(*(key for key in self.values if self.owner(key) != self.agent.name))
+
+    def _build_ring(self) -> None:
+        names = {self.agent.name, *self.members}
+        self._ring = sorted((place(f"{name} {i}"), name) for name in names for i in range(POINTS))
+
+
+@asynccontextmanager
+async def open_cache(name: str, network: MemoryNetwork, *seeds: Cache) -> AsyncIterator[Cache]:
+    """Run one member."""
+    async with (
+        open_agent(
+            name,
+            cluster="cache",
+            seeds=[seed.agent.address for seed in seeds],
+            config=Config.local(),
+            open_port=network.open_port,
+        ) as agent,
+        agent.subscribe() as events,
+        asyncio.TaskGroup() as tasks,
+    ):
+        cache = Cache(agent)
+        following = tasks.create_task(cache.follow(events))
+        yield cache
+        following.cancel()
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    """Wait for a condition, or raise `TimeoutError`."""
+    async with asyncio.timeout(40):
+        while not condition():  # noqa: ASYNC110  # only the demonstration looks at all members
+            await asyncio.sleep(0.05)
+
+
+async def main() -> None:
+    """Fill three caches, and change all values while one member is cut off."""
+    network, keys = MemoryNetwork(), [f"user:{number}" for number in range(660)]
+    DATABASE.update(dict.fromkeys(keys, "old"))
+    async with (
+        open_cache("ann", network) as ann,
+        open_cache("bob", network, ann) as bob,
+        open_cache("cem", network, ann) as cem,
+    ):
+        caches = {"ann": ann, "bob": bob, "cem": cem}
+        await until(lambda: all(len(cache.members) == 3 for cache in caches.values()))
+        for key in keys[:60]:
+            await caches[ann.owner(key)].get(key)
+        cached = sum(len(cache.values) for cache in caches.values())
+        print(f"{len(caches)} members cache {cached} keys, each key once")
+
+        network.cut([cem.agent.address])
+        for key in keys:  # the others remember only the last 512 of these invalidations
+            await ann.set(key, "new")
+        print(f"cem is cut off, and misses {len(keys)} invalidations")
+
+        network.heal()
+        await until(lambda: all("old" not in cache.values.values() for cache in caches.values()))
+        print("after the partition no member has a stale value")
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,77 @@
+"""Self-check: a member notices that it is only half reachable, and names the likely cause.
+
+SWIM keeps such a member in the cluster, so nothing else reveals the fault. Each :class:`Fault` has
+a sign, and an observation that disproves it. After :data:`SIGNS_MIN` signs in a row the user gets
+``Unreachable`` about the member itself, and ``Reachable`` when all faults are disproved.
+
+A failed stream alone is no sign, because the other member may be dead or cut off. So the caller
+says so in a datagram, and the other member confirms it:
+
+    caller                          other
+      │ stream ──────── ✗             │
+      │ StreamFailed ───────────────► │    a sign that streams do not reach the other
+      │ ◄──── StreamFailed(is_answer) │    a sign that the caller cannot open streams
+
+Either end may be at fault, so these signs must come from different members. Both datagrams carry
+counts of user events, so that a member without streams still learns of those that it has missed.
+"""
+
+from __future__ import annotations
+
+from rumor.core.effects import Reachable, Send, Unreachable
+from rumor.core.messages import Address, Name, StreamFailed
+from rumor.core.state import Fault, State, is_live
+
+SIGNS_MIN = 3
+"""Signs in a row that prove a fault. In a smaller cluster one from each other member is enough."""
+
+
+def on_stream_failed(state: State, name: Name | None) -> None:
+    """Tell a living member that a stream to it has failed."""
+    if name is not None and is_live(state, name):
+        _send(state, state.members.view[name].address, name, is_answer=False)
+
+
+def on_report(state: State, source: Address, report: StreamFailed) -> None:
+    """Count a stream that failed although datagrams pass."""
+    if not is_live(state, report.source):
+        return
+    if not report.is_answer:
+        _send(state, source, report.source, is_answer=True)
+    fault = Fault.STREAMS_OUT if report.is_answer else Fault.STREAMS_IN
+    note_sign(state, fault, report.source, needed=min(SIGNS_MIN, state.members.others))
+
+
+def note_sign(state: State, fault: Fault, sign: Name | int, *, needed: int = SIGNS_MIN) -> None:
+    """Count a sign of a fault; equal signs count once."""
+    if fault in state.faults:
+        return
+    signs = state.signs.setdefault(fault, set())
+    signs.add(sign)
+    if len(signs) >= needed:
+        state.faults[fault] = None
+        state.effects.append(Unreachable(state.members.myself, fault.value))
+
+
+def disprove(state: State, fault: Fault) -> None:
+    """Forget the signs of a fault, and notify the user if it was the last one."""
+    if state.signs and state.signs.pop(fault, None) and fault in state.faults:
+        del state.faults[fault]
+        if not state.faults:
+            state.effects.append(Reachable(state.members.myself))
+
+
+def _send(state: State, to: Address, recipient: Name, *, is_answer: bool) -> None:
+    """Send ``StreamFailed`` with as many counts as fit, chosen at random."""
+    message = StreamFailed(state.me, is_answer)
+    data = state.encode(message)
+    room = state.datagram_room - len(data)
+    counts = state.ledger.counts
+    items: list[bytes] = []
+    for count in state.random.sample(counts, len(counts)):
+        item = state.encode(count)
+        room -= len(item)
+        if room < 0:
+            break
+        items.append(item)
+    state.effects.append(Send(to, recipient, message, data, tuple(items)))

@@ -1,0 +1,36 @@
+"""All members learn of failures in time, on the real driver in virtual time."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from rumor import Failed
+from tests.rumor.trio.watched import open_cluster
+
+
+@pytest.mark.parametrize("survivors", [1, 3])
+async def test_the_survivors_of_a_mass_failure_do_not_slow_down(autojump_clock, survivors):
+    """Of 30 members nearly all die at once; one round of probes and one suspicion are enough."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(30)
+        await cluster.kill(*members[survivors:])
+        await trio.sleep(66)
+
+        assert [30 - survivors] * survivors == [len(m.only(Failed)) for m in members[:survivors]]
+
+
+@pytest.mark.long
+async def test_all_members_report_a_crash_together(autojump_clock):
+    """Two seconds after the first of 50 members has reported it, all have; ten times in a row."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(50)
+        for crashes in range(1, 11):
+            doomed = await cluster.start(49 + crashes)
+            await trio.sleep(5)
+            await cluster.kill(doomed)
+            while all(len(one.only(Failed)) < crashes for one in members):  # noqa: ASYNC110
+                await trio.sleep(0.1)
+            await trio.sleep(2)
+
+            assert [crashes] * 50 == [len(one.only(Failed)) for one in members]

@@ -1,0 +1,142 @@
+"""A member that is half reachable tells its user and its log the likely cause."""
+
+from __future__ import annotations
+
+import logging
+from random import Random
+
+import pytest
+import trio
+
+from rumor import JoinFailed, Reachable, Unreachable, open_agent
+from rumor.core.state import Fault
+from rumor.testing import MemoryNetwork
+from rumor.trio.memory import MemoryPort
+from tests.rumor.trio.watched import Watched, open_cluster
+
+VICTIM = ("10.0.0.5", 7946)
+
+
+@pytest.fixture
+def firewall(monkeypatch) -> set[Fault]:
+    """Return the faults of the member at `VICTIM`, for the test to change."""
+    faults: set[Fault] = set()
+    dial, deliver = MemoryPort.dial, MemoryPort.deliver
+
+    async def filtered_dial(port, to):
+        if (Fault.STREAMS_IN in faults and to == VICTIM) or (
+            Fault.STREAMS_OUT in faults and port.address == VICTIM
+        ):
+            await trio.sleep_forever()
+        return await dial(port, to)
+
+    def filtered_deliver(port, data, source):
+        if Fault.DATAGRAMS not in faults or port.address != VICTIM:
+            deliver(port, data, source)
+
+    monkeypatch.setattr(MemoryPort, "dial", filtered_dial)
+    monkeypatch.setattr(MemoryPort, "deliver", filtered_deliver)
+    return faults
+
+
+def causes(member: Watched) -> set[str]:
+    """Return the causes that a member has reported about itself."""
+    return {one.cause for one in member.only(Unreachable) if one.member.name == member.agent.name}
+
+
+def warnings(caplog) -> list[str]:
+    """Return the warnings, except that about missing keys."""
+    records = [one for one in caplog.records if one.levelno >= logging.WARNING]
+    return [one.getMessage() for one in records if one.event != "unsealed"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "faults",
+    [{Fault.STREAMS_IN, Fault.STREAMS_OUT}, {Fault.STREAMS_OUT}, {Fault.DATAGRAMS}],
+    ids=["no TCP", "no outgoing TCP", "no UDP"],
+)
+async def test_a_member_behind_a_firewall_reports_it(autojump_clock, caplog, firewall, faults):
+    """It does so once, and again when the firewall is gone; the other members do not."""
+    async with open_cluster() as cluster:
+        *others, victim = await cluster.boot(5)
+
+        async def publish_large_records() -> None:
+            for number in range(40):
+                for member in (others[number % 4], victim):
+                    await member.agent.publish("large", bytes([number]) * 4_000)
+                await trio.sleep(3)
+
+        firewall.update(faults)
+        await publish_large_records()
+        assert {fault.value for fault in faults} == causes(victim)
+        assert [set()] * 4 == [causes(member) for member in others]
+        assert len(faults) == len(warnings(caplog))
+        assert all("m4 unreachable" in text and "firewall" in text for text in warnings(caplog))
+
+        firewall.clear()
+        await publish_large_records()
+        assert "m4" in [one.member.name for one in victim.only(Reachable)]
+        assert 0 == victim.agent.statistics().swim.unreachable
+
+
+async def test_a_member_without_streams_learns_of_lost_events(autojump_clock, firewall):
+    """It cannot fetch the event that it has missed, and no later one shows the gap."""
+    async with open_cluster() as cluster:
+        ann, *_, victim = await cluster.boot(5)
+        firewall.update({Fault.STREAMS_IN, Fault.STREAMS_OUT})
+        cluster.network.cut([VICTIM])
+        await ann.agent.broadcast("last")
+        await trio.sleep(3)
+        cluster.network.heal()
+        await trio.sleep(30)
+
+        assert (0, 1) == victim.account
+
+
+async def test_a_member_with_a_wrong_address_reports_it(autojump_clock, caplog):
+    """A subscription that begins later is told too."""
+    async with open_cluster() as cluster:
+        others = await cluster.boot(4)
+        victim = await cluster.start(4, advertise="10.9.9.9:7946")
+        await trio.sleep(30)
+
+        assert {Fault.ADDRESS.value} == causes(victim)
+        assert [set()] * 4 == [causes(member) for member in others]
+        (text,) = warnings(caplog)
+        assert "10.9.9.9:7946" in text
+        assert "check `advertise`" in text
+        assert 1 == victim.agent.statistics().swim.unreachable
+        async with victim.agent.subscribe() as events:
+            assert Unreachable in [type(await anext(events)) for _ in range(6)]
+
+
+@pytest.mark.long
+async def test_losses_partitions_and_crashes_are_not_taken_for_it(autojump_clock):
+    """Streams fail and members are suspected, but no member is half reachable."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(8)
+        cluster.network.random, cluster.network.loss = Random(1), 0.05
+        for number in range(1, 5):
+            cluster.network.cut([one.agent.address for one in members[:number]])
+            await members[0].agent.publish("large", bytes([number]) * 4_000)
+            await trio.sleep(10 * number)
+            cluster.network.heal()
+            await trio.sleep(20)
+        await cluster.kill(*members[2:])
+        await trio.sleep(60)
+
+        assert [set()] * 8 == [causes(member) for member in members]
+
+
+async def test_a_member_does_not_complain_about_its_own_address_among_the_seeds(
+    autojump_clock, caplog
+):
+    """All members can have the same list of seeds, and the same form of address."""
+    port, own = MemoryNetwork().open_port, "10.0.0.1:7946"
+    async with open_agent("a", bind=own, seeds=[own], open_port=port) as agent:
+        assert ("10.0.0.1", 7946) == agent.address
+        assert [] == warnings(caplog)
+        with pytest.raises(JoinFailed, match=r"10\.0\.0\.2:7946") as raised:
+            await agent.join([own, "10.0.0.2:7946"])
+        assert own not in str(raised.value)

@@ -1,0 +1,161 @@
+"""A member gets each user event, or `EventsLost`; a healthy one gets the events."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+import trio
+
+from rumor import Config, Failed, Overloaded, UserEvent
+from rumor.core import ledger
+from tests.rumor.trio.watched import Watched, open_cluster
+
+SMALL = Config(events_max=16)
+
+
+async def send(member: Watched, count: int, *, pause: float = 0.1) -> None:
+    """Broadcast events at a rate that is not refused."""
+    for number in range(count):
+        await member.agent.broadcast("invalidate", b"%d" % number)
+        await trio.sleep(pause)
+
+
+async def test_a_member_that_is_cut_off_for_two_seconds_learns_what_it_lost(autojump_clock):
+    """Of 600 events the others remember 512, and no member fails meanwhile."""
+    async with open_cluster() as cluster:
+        ann, bob, cem = await cluster.boot(3)
+        cluster.network.cut([cem.agent.address])
+        await send(ann, 600, pause=2 / 600)
+        cluster.network.heal()
+        await trio.sleep(15)
+
+        assert [(600, 0), (600, 0), (512, 88)] == [one.account for one in (ann, bob, cem)]
+        assert [] == cem.only(Failed)
+
+
+@pytest.mark.parametrize(("count", "account"), [(1, (1, 0)), (20, (16, 4))])
+async def test_the_last_events_of_a_dead_sender_are_found_after_a_long_partition(
+    autojump_clock, count, account
+):
+    """No later event shows the gap, and the sender is already forgotten."""
+    async with open_cluster() as cluster:
+        _, bob, cem = await cluster.boot(3, config=Config(events_max=16, tombstone_time=60))
+        cluster.network.cut([cem.agent.address])
+        await send(bob, count)
+        await cluster.kill(bob)
+        await trio.sleep(300)
+        cluster.network.heal()
+        await trio.sleep(30)
+
+        assert account == cem.account
+
+
+async def test_a_burst_from_all_members_is_delivered_or_reported(autojump_clock):
+    """Together they send far more than they remember, on a network that loses datagrams."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(8, config=SMALL)
+        cluster.network.random, cluster.network.loss = Random(1), 0.3
+        sent = []
+
+        async def burst(member: Watched) -> None:
+            for _ in range(40):
+                with suppress(Overloaded):
+                    await member.agent.broadcast("burst")
+                    sent.append(member)
+                await trio.sleep(0.02)
+
+        async with trio.open_nursery() as nursery:
+            for member in members:
+                nursery.start_soon(burst, member)
+        await trio.sleep(30)
+
+        assert len(sent) > 2 * SMALL.events_max
+        assert [len(sent)] * 8 == [sum(member.account) for member in members]
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["restart", "start"])
+async def test_an_event_from_before_the_join_is_spread(autojump_clock, number):
+    """Its clock is earlier than those of all events that the others remember."""
+    async with open_cluster() as cluster:
+        ann, bob, cem = await cluster.boot(3, config=SMALL)
+        await send(bob, 40)
+        await cluster.kill(bob)
+        new = await cluster.start(number, config=SMALL, seeds=[])
+        await new.agent.broadcast("early")
+        await new.agent.join([ann.agent.address])
+        await trio.sleep(15)
+
+        for member in (ann, cem):
+            assert (41, 0) == member.account
+            assert "early" == member.only(UserEvent)[-1].name
+
+
+async def test_a_new_member_is_not_told_of_losses_from_before_its_start(autojump_clock):
+    """It gets the events that are remembered, and then the members have nothing to compare."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(3, config=SMALL)
+        await send(members[0], 40)
+        members.append(await cluster.start(3, config=SMALL))
+        await send(members[0], 1)
+        await trio.sleep(15)
+        exchanges = [one.agent.statistics().swim.exchanges for one in members]
+        await trio.sleep(60)
+
+        assert (17, 0) == members[-1].account
+        assert exchanges == [one.agent.statistics().swim.exchanges for one in members]
+
+
+@pytest.mark.long
+async def test_lost_datagrams_alone_lose_no_event(autojump_clock):
+    """All members send for a minute while three datagrams in ten are lost."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(6)
+        cluster.network.random, cluster.network.loss = Random(2), 0.3
+        async with trio.open_nursery() as nursery:
+            for member in members:
+                nursery.start_soon(lambda one: send(one, 120, pause=0.5), member)
+        await trio.sleep(20)
+
+        assert [(720, 0)] * 6 == [member.account for member in members]
+
+
+async def test_a_full_ledger_keeps_the_latest_senders(autojump_clock, monkeypatch):
+    """Senders come and go, some send before they join, and the first one sends again at the end."""
+    monkeypatch.setattr(ledger, "SERIES_MAX", 4)
+    monkeypatch.setattr("rumor.core.user_events.SERIES_MAX", 4)
+    async with open_cluster() as cluster:
+        ann, bob = await cluster.boot(2)
+        await send(ann, 2)
+        for number in range(2, 12):
+            visitor = await cluster.start(number, seeds=[] if number % 2 else [ann.agent.address])
+            await send(visitor, 1)
+            await visitor.agent.join([ann.agent.address])
+            await trio.sleep(15)
+            await visitor.agent.leave()
+            await cluster.kill(visitor)
+        await send(ann, 1)
+        await trio.sleep(15)
+
+        assert [(13, 0), (13, 0)] == [ann.account, bob.account]
+        assert 4 == len(ann.agent._swim.event_counts)
+        assert ann.agent._swim.event_counts == bob.agent._swim.event_counts
+
+
+async def test_a_member_with_a_snapshot_learns_what_it_lost_while_it_was_down(
+    autojump_clock, tmp_path
+):
+    """The events that its predecessor has delivered are neither delivered nor reported."""
+    async with open_cluster() as cluster:
+        (ann,) = await cluster.boot(1, config=SMALL)
+        bob = await cluster.start(1, config=SMALL, snapshot=tmp_path / "bob")
+        await send(ann, 30)
+        await cluster.kill(bob)
+        cluster.network.cut([ann.agent.address])
+        await send(ann, 20)
+        bob = await cluster.start(1, config=SMALL, snapshot=tmp_path / "bob")
+        cluster.network.heal()
+        await trio.sleep(15)
+
+        assert (16, 4) == bob.account
