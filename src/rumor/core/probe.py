@@ -143,6 +143,9 @@ def on_ping_request(state: State, source: Address, request: PingRequest) -> None
 
 def on_ack(state: State, ack: Ack) -> None:
     """End the probe that an ack belongs to, or relay it."""
+    if (suspicion := state.suspicions.get(ack.source)) is not None:
+        suspicion.has_answered = True
+        state.schedule.set((Due.SUSPICION, ack.source), suspicion.deadline)
     state.awareness.note_alive(ack.source)
     self_check.disprove(state, Fault.DATAGRAMS)
     probe = state.probe
@@ -223,11 +226,13 @@ def forget_relay(state: State, sequence: int) -> None:
 def _next_target(state: State) -> Name | None:
     """Return the next living member; after a complete round, shuffle the list (§4.3).
 
-    A helper that did not answer comes first: it may have died together with the last target.
+    A helper that did not answer comes first: it may have died together with the last target. That
+    does not hold while this member is slow, because the silence is then likely to be its own fault.
     """
-    for name in state.awareness.silent:
-        if name not in state.suspicions:
-            return name
+    if state.awareness.score == 0:
+        for name in state.awareness.silent:
+            if name not in state.suspicions:
+                return name
     for _ in range(2):
         while state.probe_order:
             name = state.probe_order.pop()

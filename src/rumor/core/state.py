@@ -37,6 +37,7 @@ from rumor.core.messages import (
     Message,
     Name,
     Ping,
+    RunId,
     UserEvent,
 )
 from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
