@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sabotage import (
     access,
     api,
+    balancer,
     batteries,
     confirmation,
     elections,
@@ -40,6 +41,7 @@ CHAPTERS = (
     batteries,
     embedding,
     access,
+    balancer,
     kernel,
     api,
     simulators,

@@ -19,7 +19,10 @@ from catalog.balancer.balancer import Balancer
 from catalog.balancer.connection import AgentAccess, Background, keep_trying
 from catalog.balancer.pool import BalancerConfig, Endpoint, NoInstance
 from catalog.cluster.requests import Info
+from catalog.config.addresses import parse_address
 from catalog.features.coordinates.table import Coordinates
+from catalog.features.local import LocalChecks, LocalServices
+from catalog.features.services.values import CheckState, Node
 from catalog.wan.requests import Datacenters
 from quorumkit.nursery import background_tasks
 from quorumkit.wakeup import Wakeup
@@ -206,6 +209,7 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follower.subscribe, "")
         nursery.start_soon(follower.use_agent_copy)
+        nursery.start_soon(follower.use_own_instances)
         await follower.answered.wait()  # or a faster, distant data centre would get requests
         while True:
             with suppress(catalog.CatalogError):  # the old map is good enough
@@ -273,6 +277,18 @@ class _ServiceFollower:
                     _report(self.balancer, "no server has answered, so this is the agent's copy")
             await trio.sleep(CACHE_SECONDS if self.answered.is_set() else OUTAGE_POLL_SECONDS)
 
+    async def use_own_instances(self) -> None:
+        """Use the instances that are registered with the agent while no others are known."""
+        while not self.is_remote:
+            await trio.sleep(OUTAGE_POLL_SECONDS)
+            if self.answered.is_set() or self.instances[""]:
+                return
+            with suppress(catalog.CatalogError):  # the subscription reports errors
+                own = await _own_instances(self.client, self.balancer.service)
+                if own and not self.answered.is_set() and not self.instances[""]:
+                    self.balancer.update(_endpoint(one, 0, 0.0) for one in own)
+                    _report(self.balancer, "no server has answered, so these are the agent's own")
+
     async def report_outages(self, subscription: catalog.Subscription) -> None:
         """Keep `Balancer.outage` true. A subscription waits for the registry without an error."""
         await self.answered.wait()
@@ -314,6 +330,21 @@ class _ServiceFollower:
             for priority, instances in enumerate(self.instances.values())
             for one in instances
         )
+
+
+async def _own_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
+    """Return the instances of a service that are registered with the agent itself."""
+    info, checks = await client.ask(Info()), await client.ask(LocalChecks())
+    node = Node(info.name, parse_address(info.address)[0])
+
+    def states(service_id: str | None) -> tuple[CheckState, ...]:
+        return tuple(one.state for one in checks if (one.service and one.service.id) == service_id)
+
+    return [
+        catalog.Instance(node, service, None, states(service.id), 0, 0, states(None))
+        for service in await client.ask(LocalServices())
+        if service.name.lower() == name.lower()
+    ]
 
 
 def _endpoint(instance: catalog.Instance, priority: int, distance: float) -> Endpoint:

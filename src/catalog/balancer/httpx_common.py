@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
-from functools import cache
-from typing import Any, ClassVar, Final
+from functools import cache, partial
+from typing import Any, Final
 from urllib.request import getproxies, proxy_bypass_environment  # type: ignore[attr-defined]
 
 import anyio
@@ -27,7 +27,7 @@ UNLIMITED: Final = 1 << 30
 class _Transport:
     """The part of a transport that does not wait."""
 
-    library: ClassVar[Any]
+    library: Any
     """The module `httpx` or `httpx2`."""
 
     def __init__(self, balancers: Balancers, kind: Callable[..., Any], **settings: Any) -> None:
@@ -35,7 +35,7 @@ class _Transport:
         verify, cert = settings.pop("verify", True), settings.pop("cert", None)
         tls = self.library.create_ssl_context(verify, cert, trust_env)  # once, because it is slow
         self._balancers = balancers
-        self._make = lambda **more: kind(**{**settings, "verify": tls, **more})
+        self._make = partial(kind, **settings, verify=tls)
         self._direct = self._make()
         is_own_route = settings.get("proxy") or settings.get("uds")
         self._proxies = getproxies() if trust_env and not is_own_route else {}

@@ -78,7 +78,7 @@ class _Streamed(requests.Response):
         vars(self).update(vars(response))
         self._exchange = exchange
 
-    def iter_content(self, *arguments: Any, **options: Any) -> Iterator[Any]:  # type: ignore[override]
+    def iter_content(self, *arguments: Any, **options: Any) -> Iterator[Any]:
         return self._judging(super().iter_content(*arguments, **options))
 
     def close(self) -> None:

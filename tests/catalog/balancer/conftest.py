@@ -8,6 +8,7 @@ import time
 from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
+from typing import Any
 
 import aiohttp
 import httpx
@@ -82,12 +83,12 @@ def by_async_httpx(balancers, timeout, ca=None, proxy=None, library=httpx):
         run(client.aclose())
 
 
-def by_httpx2(*arguments, **named):
-    return by_httpx(*arguments, **named, library=httpx2)
+def by_httpx2(balancers, timeout, ca=None, proxy=None):
+    return by_httpx(balancers, timeout, ca, proxy, library=httpx2)
 
 
-def by_async_httpx2(*arguments, **named):
-    return by_async_httpx(*arguments, **named, library=httpx2)
+def by_async_httpx2(balancers, timeout, ca=None, proxy=None):
+    return by_async_httpx(balancers, timeout, ca, proxy, library=httpx2)
 
 
 def by_streaming_requests(*arguments, **named):
@@ -130,7 +131,14 @@ def by_aiohttp(balancers, timeout, ca=None, proxy=None):
         run(session.close())
 
 
-ADAPTERS = [by_httpx, by_async_httpx, by_httpx2, by_async_httpx2, by_requests, by_aiohttp]
+ADAPTERS: list[Any] = [
+    by_httpx,
+    by_async_httpx,
+    by_httpx2,
+    by_async_httpx2,
+    by_requests,
+    by_aiohttp,
+]
 
 
 @pytest.fixture(autouse=True)

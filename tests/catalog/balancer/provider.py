@@ -22,5 +22,7 @@ async def answer(scope, receive, send):
 
 
 def app():
-    drain = {"drain": float(os.environ["DRAIN"])} if "DRAIN" in os.environ else {}
-    return Registered(answer, Service("web", port=int(os.environ["PORT"])), **drain)
+    service = Service("web", port=int(os.environ["PORT"]))
+    if "DRAIN" in os.environ:
+        return Registered(answer, service, drain=float(os.environ["DRAIN"]))
+    return Registered(answer, service)

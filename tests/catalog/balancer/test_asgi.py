@@ -3,12 +3,12 @@
 import asyncio
 import socket
 import threading
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 from attrs import evolve
 
-from catalog import AccessConfig, AgentConfig, Service, TcpCheck, TtlCheck, blocking
+from catalog import AccessConfig, AgentConfig, Catalog, Service, TcpCheck, TtlCheck, blocking
 from catalog.balancer import Registered
 from tests.catalog.balancer.conftest import event_loop, wait_until
 
@@ -94,6 +94,32 @@ def test_a_frozen_application_is_critical_until_it_runs_again(agent, port):
         finally:
             thawed.set()
         wait_until(lambda: agent.lookup("web").instances)
+
+
+@pytest.mark.long
+def test_a_new_token_takes_over_the_registration_without_a_gap(agent, port, monkeypatch, tmp_path):
+    """The registration with the old token ends only afterwards."""
+    steps, registered = [], Catalog.registered
+
+    @asynccontextmanager
+    async def noting(client, service):
+        async with registered(client, service):
+            steps.append("registered")
+            try:
+                yield
+            finally:
+                steps.append("ended")
+
+    monkeypatch.setattr(Catalog, "registered", noting)
+    monkeypatch.setenv("CATALOG_TOKEN_FILE", str(file := tmp_path / "token"))
+    file.write_text("old")
+    with serving(Registered(nothing, Service("web", port=port), agent=agent.address)):
+        wait_until(lambda: steps)
+        file.write_text("new")
+        wait_until(lambda: "ended" in steps)
+
+        assert ["registered", "registered", "ended"] == steps
+        assert agent.lookup("web").instances
 
 
 def test_a_provider_without_permission_says_so(port, caplog):

@@ -136,22 +136,28 @@ def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
 
 @pytest.mark.long
 def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent(monkeypatch):
-    """The agent has one because another worker has followed the service."""
+    """Another worker has followed the service. Of other services the agent knows its own part."""
     copies, subscribe = [], LookupCache._subscribe
-    monkeypatch.setattr(
-        LookupCache, "_subscribe", lambda *given: copies.append(subscribe(*given)) or copies[-1]
-    )
+
+    def subscribe_noting(cache, key):
+        copies.append(subscribe(cache, key))
+        return copies[-1]
+
+    monkeypatch.setattr(LookupCache, "_subscribe", subscribe_noting)
     with ExitStack() as servers:
         server = servers.enter_context(blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")))
         server.register(Service("web", port=81))
         config = AgentConfig("app", bind="127.0.0.1:0", join=[server.address])
         with blocking.open_catalog(config) as agent:
+            agent.register(Service("shop", id="a", port=82))
+            agent.register(Service("shop", id="b", port=83, checks=[TtlCheck(600)]))
             with Balancers(agent.address, config=PATIENT) as old:
                 assert 81 == port_of(old["web"])
                 wait_until(lambda: copies and copies[0].known)
             servers.close()
             with Balancers(agent.address, config=PATIENT) as new:
                 assert 81 == port_of(new["web"])
+                assert {82} == {port_of(new["shop"]) for _ in range(4)}
 
 
 @pytest.mark.long

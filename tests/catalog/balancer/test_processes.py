@@ -156,7 +156,7 @@ def test_ten_deployments_lose_no_request(start, agent, tmp_path, server):
                 process.send_signal(signal.SIGHUP)
             elif step == "worker":
                 old = {old.pop()}
-                os.kill(*old, signal.SIGTERM)
+                os.kill(min(old), signal.SIGTERM)
             else:
                 (os.killpg if step == "group" else os.kill)(process.pid, signal.SIGTERM)
                 stopped, (process, port) = (

@@ -194,7 +194,7 @@ class AntiEntropy:
                     )
                     local.registrations[service.id].retagged = before.retagged
                     local.registrations[service.id].accepted = before.accepted
-                    local.vacate(service.id, before.vacated and before.vacated.output)
+                    local.vacate(service.id, before.vacated.output if before.vacated else None)
                 else:
                     local.deregister(service.id, may_return=True)
                 self._registrations_changed(service.id)
