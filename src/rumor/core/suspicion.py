@@ -56,7 +56,7 @@ class Suspicion:
     is_extended: bool = False
     """True if the timeout was restarted after an isolation of this member."""
     has_answered: bool = False
-    """True if an ack of the suspect has arrived since. It refutes nothing, but it shows that the
+    """True if an ack of the suspect has arrived late. It refutes nothing, but it shows that the
     accusers may be slow themselves, so their confirmations do not count."""
 
     def confirm(self, accuser: Name) -> bool:

@@ -12,7 +12,7 @@ every arm with the same blocked members, so that arms are compared on equal term
 
 What we add to the papers (:mod:`rumor.core.isolation`) is switched off. Two differences remain:
 only the silence of living members counts against local health (:mod:`rumor.core.awareness`), and
-confirmations do not count after an ack of the suspect.
+confirmations do not count after a late ack of the suspect.
 
 The paper runs the whole grid of C x D x I ten times, 4,320 runs of each arm. Here a seed is a
 balanced part of the grid, 18 cells by a fixed pattern (:func:`cells`): each C twice, with a short
