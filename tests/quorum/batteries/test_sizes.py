@@ -91,6 +91,12 @@ class Upload(BaseModel):
     data: bytes
 
 
+class Licence(Enum):
+    """An enum that is stored as its value."""
+
+    LONG = "x" * 5000
+
+
 class Blob:
     """A class of the application."""
 
@@ -113,7 +119,7 @@ def test_the_size_includes_models_and_registered_types():
         AnyUrl("https://a.example/" + "x" * 5000),
         Path("x" * 5000),
         Decimal("1" * 4000),
-        Enum("Licence", {"LONG": "x" * 5000})["LONG"],
+        Licence.LONG,
         datetime(2026, 1, 1, tzinfo=timezone(timedelta(hours=1), "x" * 5000)),
         re.compile("x" * 5000),
     ],
