@@ -45,7 +45,7 @@ ANNOUNCE_SECONDS: Final = 0.5
 
 _DATED: Final = struct.Struct(">cQ")
 _DATED_MARK: Final = b"\x1b"
-"""The first byte of a call that begins with a Unix time in milliseconds."""
+"""The first byte of a call that begins with a Unix time in milliseconds, of at most 48 bits."""
 
 _OWN_COMMANDS: Final = ("_quorum_pause", "_quorum_announce", "_quorum_tick", "")
 _OWN_NAMES: Final = tuple(bytes([0x60 + len(name)]) + name.encode() for name in _OWN_COMMANDS)
@@ -235,7 +235,7 @@ class Calls(Replicated[Any]):
 
 def _split(payload: bytes) -> tuple[int | None, bytes]:
     """Return the time of a command and its call. One from `quorum.encode` has no time."""
-    if payload.startswith(_DATED_MARK) and len(payload) > _DATED.size:
+    if payload.startswith(_DATED_MARK + bytes(2)) and len(payload) > _DATED.size:
         return _DATED.unpack_from(payload)[1], payload[_DATED.size :]
     return None, payload
 

@@ -132,9 +132,7 @@ class Files:
         yield
         self.writer.run("COMMIT")
         self.writer.run("PRAGMA synchronous = NORMAL")
-        with self._lock:
-            if not self._active:
-                self._checkpoint("RESTART")
+        self._checkpoint("RESTART")
 
     def _limit_wal(self) -> None:
         """Empty the write-ahead log if it is too long, and nothing uses it. Hold the lock."""

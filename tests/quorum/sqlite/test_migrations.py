@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from typing import Any
 
 import pytest
+import trio
 
 from quorum import CommandFailed, MachineFailed, migration
+from quorum.core.extensions.versions import PAUSE_TIMEOUTS
 from quorum.machine.state_machine import switch_version
 from quorum.sqlite import calls
 from quorum.testing import check_upgrade, open_cluster
@@ -113,3 +116,24 @@ async def test_a_migration_is_rehearsed_on_a_backup_and_succeeds_after_a_repair(
     check_upgrade(Shop, unique, backup=backup)
     await ann.server.upgrade(2)
     assert [[1]] == await ann.read(Shop.select, "SELECT item FROM orders")
+
+
+@pytest.mark.long
+async def test_a_slow_migration_keeps_its_pause_while_writers_wait(nursery, tmp_path):
+    """Its rehearsal takes longer than a pause lasts without renewal. No write is lost."""
+
+    class Slow(Shop):
+        @migration(2)
+        def wait(self) -> None:
+            time.sleep((PAUSE_TIMEOUTS + 1) * cluster.config.election_timeout)
+
+    cluster = await start_cluster(nursery, tmp_path, Slow)
+    follower = cluster.followers(await cluster.leader())[0]
+    ann, written = cluster.replicas["ann"], 0
+    nursery.start_soon(follower.upgrade, 2)
+    with trio.fail_after(60):
+        while ann.server.statistics().version == 1:
+            await ann.do(Shop.add, "pear")
+            written += 1
+    assert written == len(await ann.read(Shop.names))
+    await cluster.replicas[follower.id].read(Shop.names)
