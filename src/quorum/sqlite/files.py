@@ -155,8 +155,9 @@ class Files:
         if shutil.disk_usage(self.directory).free < 2 * WAL_BYTES_KEPT:
             return  # that could take the space that the compaction of the Raft log needs
         path = self._path(self._number)
-        with suppress(sqlite3.Error), closing(sqlite3.Connection(path, WAIT_MS / 1000)) as other:
+        with suppress(sqlite3.Error), closing(sqlite3.Connection(path)) as other:
             other.executescript(
+                f"PRAGMA busy_timeout = {WAIT_MS};"
                 f"PRAGMA synchronous = {'NORMAL' if self.is_durable else 'OFF'};"
                 f"PRAGMA fullfsync = ON; PRAGMA wal_checkpoint({mode})"
             )

@@ -180,7 +180,8 @@ class BesidePlainSqlite(RuleBasedStateMachine):
                 expected = self.results[done : done + len(commands)]
                 assert expected == list(apply(machine, done + 1, *commands))
             else:
-                switch_version(machine, self._version_at(done), self.log[done], done + 1)
+                version = self._version_at(done)
+                switch_version(machine, version, version + 1, done + 1)
                 machine.sync(done + 1)
             self.applied[number] += len(commands) or 1
 

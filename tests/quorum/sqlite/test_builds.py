@@ -128,7 +128,7 @@ def test_a_running_cluster_moves_between_two_real_builds(tmp_path):
         stack.callback(running[name].wait)
         stack.callback(running[name].kill)
 
-    def at(name: str, sql: str) -> list[list[str]]:
+    def at(name: str, sql: str) -> list[list[object]]:
         with quorum.blocking.connect([addresses[name]], timeout=60) as client:
             return client.read(Shop.select, sql)
 

@@ -119,10 +119,12 @@ def test_the_limit_of_steps_does_not_depend_on_what_a_connection_has_run_before(
     class Counting(Shop):
         @command
         def count(self, last: int) -> None:
-            self.db.execute(ENDLESS.replace("i FROM n", "i + 1 FROM n WHERE i < ?"), (last,))
+            count = ENDLESS.replace("i FROM n", "i + 1 FROM n WHERE i < ?")
+            self.db.execute(f"{count} LIMIT 1", (15_000,))  # so the next one always runs only once
+            self.db.execute(count, (last,))
 
     running = start(kind=Counting)
-    commands = [encode(Counting.count, last) for last in range(20_000, 36_000, 700)]
+    commands = [encode(Counting.count, last) for last in range(24_000, 36_000, 1000)]
     outcomes = apply(running, 1, *commands)
     assert {False, True} == {isinstance(each, Failed) for each in outcomes}
     assert outcomes == [apply(start(kind=Counting), 1, each)[0] for each in commands]

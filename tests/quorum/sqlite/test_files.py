@@ -70,7 +70,11 @@ def test_the_write_ahead_log_is_bounded_although_reads_always_overlap(monkeypatc
     largest, answers = 0, []
 
     def read(has_begun: threading.Event, may_end: threading.Event) -> None:
-        answers.append(machine.machine.look(lambda _: (has_begun.set(), may_end.wait())))
+        def query(_: Shop) -> bool:
+            has_begun.set()
+            return may_end.wait()
+
+        answers.append(machine.machine.look(query))
 
     with ExitStack() as threads:
         earlier = threading.Event()
