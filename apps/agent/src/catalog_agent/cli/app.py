@@ -16,7 +16,7 @@ from catalog_agent.cli.lock import with_delimiter
 from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
-COMMANDS: Final = {
+COMMANDS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "Run agents": {
         "serve": ("agent",),
         "offline": ("demo", "validate"),

@@ -110,7 +110,7 @@ class WanStory:
                 scene.tell(f"{place.name}: {self.size} servers, {leader.name} leads", "good")
             for place in self.places:
                 await place.wait_joined(self.count)
-            self.places[0].cluster.announce_page()
+            self.places[0].cluster.announce_page(self.places[0].cluster.edge)
             scene.tell("they know each other, from one address of one server", "good")
             return
         raise Failure(f"the data centres did not come together within {START_SECONDS:.0f} s")
