@@ -185,6 +185,19 @@ def test_a_second_sigterm_does_not_end_the_draining(start, agent, monkeypatch):
     assert "close" == httpx.get(f"http://127.0.0.1:{port}/").headers["Connection"]
 
 
+def test_a_worker_answers_each_connection_that_it_accepts(start, agent):
+    """The server would close one whose request is still on its way, so the port closes first."""
+    server, port = start(agent.address)
+    wait_until(lambda: agent.lookup("web").instances)
+    server.terminate()
+    with suppress(ConnectionRefusedError):
+        while True:
+            with socket.create_connection(("127.0.0.1", port), PATIENCE) as connection:
+                time.sleep(0.1)
+                connection.sendall(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")
+                assert connection.recv(100).startswith(b"HTTP/1.1 200")
+
+
 def test_the_workers_of_a_server_are_one_instance(start, agent):
     """It leaves the registry while its port still answers."""
     server, port = start(agent.address, "--workers=2")
