@@ -543,7 +543,7 @@ class Client(ScopedCatalog):
 
 @asynccontextmanager
 async def connect(
-    address: str,
+    address: str | Iterable[str],
     *,
     cluster: str | None = None,
     hold: float = HOLD_SECONDS,
@@ -551,7 +551,7 @@ async def connect(
     token: str = "",
     wait: bool = False,
 ) -> AsyncIterator[Client]:
-    """Talk to the agent at `address` (`host:port`) for as long as the block lasts.
+    """Talk to an agent at `address` (`host:port`, or several) for as long as the block lasts.
 
     This is `connect_node`, which describes the arguments and the errors, with the methods of
     `Catalog`.

@@ -28,6 +28,7 @@ from catalog.cluster.requests import (
     Leave,
     Members,
     Metrics,
+    Ready,
     Reload,
 )
 from catalog.cluster.settings import SetAutopilotConfig
@@ -57,6 +58,7 @@ __all__ = [
     "Peer",
     "Peers",
     "PeersReport",
+    "Ready",
     "Reload",
     "RemovePeer",
     "ServerHealth",

@@ -26,7 +26,10 @@ from quorum.errors import describe_loss
 __all__ = ["Readiness", "check"]
 
 BEHIND_MAX = 1_000
-"""Entries that a server may lack and still be ready: much less than a second of a busy log."""
+"""Entries that a server may lack and still be ready. A busy server may lack more, as long as it
+applies each entry within about an election timeout of its commit."""
+NO_VOTE = "its vote does not count yet"
+"""The reason of a server that lacks nothing else."""
 
 
 @frozen
@@ -44,8 +47,7 @@ class Readiness:
     behind: int
     """Committed entries that the state machine here has not applied."""
     difference: str = ""
-    """How the state differs from that of other servers; empty if it is not known to. If no state
-    has a majority, the server is ready nevertheless."""
+    """How the state differs from that of other servers; empty if it is not known to."""
 
 
 def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
@@ -69,7 +71,7 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return "this server was removed from the cluster"
     if statistics.stalled:
         return "the disk has stalled: a write is under way for longer than disk_grace"
-    if statistics.difference is not None and statistics.difference.outvoted:
+    if statistics.difference is not None:
         return str(statistics.difference)
     if statistics.awaits_comparison:
         return "its state differed from that of the majority, and has not been compared again yet"
@@ -77,12 +79,12 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return _why_no_leader(statistics)
     if not statistics.caught_up:
         return f"receiving the state: {behind} entries behind"
-    if behind > behind_max:
+    if behind > behind_max and not statistics.keeps_up:
         return f"catching up: {behind} entries behind, {behind_max} are allowed"
     members = statistics.members
     is_joining = statistics.promotes_learners or statistics.id in members.joining
     is_observer = statistics.id in members.learners and not is_joining
-    return "" if statistics.vote_counts or is_observer else "its vote does not count yet"
+    return "" if statistics.vote_counts or is_observer else NO_VOTE
 
 
 def _why_no_leader(statistics: Statistics) -> str:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from collections.abc import Iterable
+from typing import TypeAlias, TypeVar
 
 Address: TypeAlias = tuple[str, int]
 """A host and a port."""
+
+T = TypeVar("T")
 
 PORT_MAX = 65535
 """The highest port. `getaddrinfo` accepts higher ones on some systems, and drops their upper bits:
@@ -27,6 +30,13 @@ def parse_address(text: str) -> Address:
     if not colon or not host or not (port.isascii() and port.isdigit()):
         raise ValueError(f"{text!r} is not host:port, such as 10.0.0.1:8300")
     return check_address(host, int(port))
+
+
+def address_list(addresses: str | Iterable[T]) -> tuple[str | T, ...]:
+    """Return the items of a list of addresses, which may also be one text with commas."""
+    if isinstance(addresses, str):
+        return tuple(filter(None, map(str.strip, addresses.split(","))))
+    return tuple(addresses)
 
 
 def check_address(host: str, port: int) -> Address:

@@ -35,7 +35,7 @@ FAST: dict[str, Any] = {
     "server": True,
     "retry_join": 30,
     "gossip": rumor.Config.local(),
-    "autopilot": AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0),
+    "autopilot": AutopilotConfig(interval=0.1, stable_seconds=0.3),
 }
 
 

@@ -37,7 +37,6 @@ spec:
   serviceName: catalog-servers
   replicas: 3
   podManagementPolicy: Parallel    # the first pod cannot become ready alone
-  minReadySeconds: 15              # a restarted server catches up before the next one stops
   selector:
     matchLabels: {app: catalog-server}
   template:
@@ -71,8 +70,8 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: CATALOG_AGENT, value: "$(POD_IP):8300"}
-          readinessProbe:          # a linearizable read: it succeeds once this server reaches the leader
-            httpGet: {path: /v1/catalog/nodes, port: 8500}
+          readinessProbe:          # this server has the state, and its vote counts: the next one may stop
+            httpGet: {path: /v1/status/ready, port: 8500}
             periodSeconds: 5
             timeoutSeconds: 3
           volumeMounts:

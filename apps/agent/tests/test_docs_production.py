@@ -30,7 +30,6 @@ QUICK = """
 [autopilot]
 stable_seconds = 0.2
 interval = 0.2
-contact_seconds_max = 2
 [gossip]
 reconnect_interval = 0.5
 """

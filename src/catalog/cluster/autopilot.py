@@ -7,17 +7,15 @@ at a time, and each is safe by itself (joint consensus):
 * A server of the cluster that is not in the configuration becomes a *learner*: it receives the log
   and does not vote (thesis 4.2.1). One that lacks a feature of the cluster is neither added nor
   promoted.
-* A learner that has been *healthy* for some time becomes a voter. Healthy means: gossip sees it
-  alive, it answered the leader recently, and it lacks only few entries.
-* A server that has *left* is removed at once.
-* A server that is *lost* (failed or unknown in gossip, or alive with an empty disk) is removed if
-  enough others remain: a majority of the rest is healthy, and the rest are at least as many as
-  at the bootstrap. So a cluster of three does not shrink when it loses a server: first a new one
-  must join and become a voter. Without the second condition a cluster of five could shrink to a
-  single server, which then decides alone. The condition does not apply to a server with an empty
-  disk: it waits to join again under the same name, as its own replacement.
+* A learner that has been *healthy* for some time becomes a voter. Each server says itself whether
+  it is healthy, by the rules of `quorum.health`.
+* If a voter is silent at that time, the new one takes its place, in the same change. A lost voter
+  is never removed otherwise: the quorum would shrink with each failure.
+* A server that has *left* is removed at once, and so is a learner that gossip has lost.
 
-No removal leaves the healthy voters without a majority, and the leader never removes itself.
+A voter that returns with an empty disk needs no change: Raft sends it the state, and then counts
+its vote again. No removal leaves the healthy voters without a majority, and the leader never
+removes itself.
 """
 
 from __future__ import annotations
@@ -45,19 +43,6 @@ class GossipStatus(Enum):
 
 
 @frozen
-class ServerStats:
-    """A measurement of one server by the leader."""
-
-    status: GossipStatus
-    contact: float | None = None
-    """Seconds since it last answered; 0 for the leader; `None`: it does not receive the log."""
-    trailing: int | None = None
-    """Log entries that it lacks; `None`: unknown."""
-    differs: bool = False
-    """True if its state is not that of the majority."""
-
-
-@frozen
 class ServerState:
     """The state of a server, as `decide` needs it."""
 
@@ -65,8 +50,8 @@ class ServerState:
     healthy: bool = False
     stable: float = 0.0
     """Seconds for which it has been healthy without interruption."""
-    replaced: bool = False
-    """True if a server with the same name and an empty disk waits to join."""
+    silent: bool = False
+    """True for a voter that does not answer the leader."""
     lacks: str = ""
     """The features of the cluster that the server does not support, as a text; empty: none."""
 
@@ -82,11 +67,8 @@ class HealthTracker:
 
     _since: dict[str, tuple[bool, float]] = field(factory=dict)
 
-    def note(
-        self, stats: Mapping[str, ServerStats], config: AutopilotConfig, *, now: float
-    ) -> None:
-        """Take in the measurements of all servers at `now` (seconds); forget other servers."""
-        health = {name: _is_healthy(one, config) for name, one in stats.items()}
+    def note(self, health: Mapping[str, bool], *, now: float) -> None:
+        """Take in which servers are healthy at `now` (seconds); forget other servers."""
         self._since = {
             name: since
             if (since := self._since.get(name)) is not None and since[0] == healthy
@@ -115,7 +97,6 @@ def decide(
     config: AutopilotConfig,
     *,
     leader: str,
-    size: int,
 ) -> tuple[quorum.Members, str] | None:
     """Return the next configuration and the reason for it; `None`: no change is needed.
 
@@ -124,7 +105,6 @@ def decide(
         states: the servers that gossip knows in this cluster, and all servers in `members`.
         config: the thresholds.
         leader: the name of the leader, which is never removed.
-        size: the number of servers that bootstrapped the cluster.
 
     """
     if members.joint:
@@ -133,7 +113,6 @@ def decide(
         _remove_departed(members, states, leader)
         or _remove_learners(members, states, config)
         or _promote(members, states, config)
-        or _remove_lost(members, states, config, leader, size)
         or _add_learner(members, states)
     )
 
@@ -162,11 +141,7 @@ def _remove_learners(
     members: quorum.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[quorum.Members, str] | None:
     for name in members.learners:
-        if (
-            config.remove_lost
-            and states[name].status is GossipStatus.LOST
-            and not states[name].replaced
-        ):
+        if config.remove_lost and states[name].status in (GossipStatus.LOST, GossipStatus.UNKNOWN):
             return without(members, name), f"{name} is lost: the learner is removed"
     return None
 
@@ -174,33 +149,19 @@ def _remove_learners(
 def _promote(
     members: quorum.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[quorum.Members, str] | None:
-    if len(members.voters) >= SERVERS_MAX:
-        return None
+    may_exchange = config.remove_lost and len(members.voters) >= config.voters_min
+    lost = [name for name in members.voters if may_exchange and states[name].silent]
+    lost.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)  # failed ones first
     for name in members.learners:
         one = states[name]
-        if one.eligible and one.healthy and one.stable >= config.stable_seconds:
-            promoted = evolve(without(members, name), voters=[*members.voters, name])
-            return promoted, f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
-    return None
-
-
-def _remove_lost(
-    members: quorum.Members,
-    states: Mapping[str, ServerState],
-    config: AutopilotConfig,
-    leader: str,
-    size: int,
-) -> tuple[quorum.Members, str] | None:
-    if not config.remove_lost or not _is_safe(members.voters, states):
-        return None  # a change needs a majority of the present voters, too
-    for name in members.voters:
-        one = states[name]
-        if name == leader or one.status is not GossipStatus.LOST:
+        if not (one.eligible and one.healthy and one.stable >= config.stable_seconds):
             continue
-        rest = without(members, name)
-        enough = len(rest.voters) >= max(size, config.voters_min)
-        if (enough or one.replaced) and _is_safe(rest.voters, states):
-            return rest, f"{name} is lost, and {len(rest.voters)} voters remain: it is removed"
+        promoted = evolve(without(members, name), voters=[*members.voters, name])
+        why = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
+        if lost:
+            promoted, why = without(promoted, lost[0]), f"{why} instead of {lost[0]}, which is lost"
+        if len(promoted.voters) <= SERVERS_MAX and _is_safe(promoted.voters, states):
+            return promoted, why
     return None
 
 
@@ -218,14 +179,3 @@ def _is_safe(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
     """Return whether a majority of these voters is healthy."""
     health = [states[name].healthy for name in voters]
     return 2 * sum(health) > len(health)
-
-
-def _is_healthy(one: ServerStats, config: AutopilotConfig) -> bool:
-    return (
-        one.status is GossipStatus.ALIVE
-        and not one.differs
-        and one.contact is not None
-        and one.contact <= config.contact_seconds_max
-        and one.trailing is not None
-        and one.trailing <= config.trailing_entries_max
-    )

@@ -20,17 +20,14 @@ from catalog.cluster.autopilot import (
     GossipStatus,
     HealthTracker,
     ServerState,
-    ServerStats,
     decide,
     without,
 )
-from catalog.cluster.bootstrap import BootstrapState
-from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
+from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import KnownAgent, lacks
 from catalog.cluster.operator import (
     AddServer,
-    Admission,
     Health,
     HealthReport,
     Peer,
@@ -40,10 +37,11 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
-from catalog.cluster.requests import MemberHealth
+from catalog.cluster.requests import MemberHealth, Ready
 from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
+from catalog.rpc.connections import Connections
 from catalog.rpc.request import Consistency, answers
 from quorum.errors import describe_loss
 from quorumkit.addresses import format_address
@@ -53,6 +51,8 @@ log = logging.getLogger("catalog")
 CHANGE_SECONDS_MAX = 10.0
 """Limit for a change of the configuration; after it the outcome is reported as unknown."""
 TRANSFER_SECONDS_MAX = 5.0
+READY_SECONDS_MAX = 2.0
+"""Limit for a server's answer to `Ready`."""
 OBSTACLES_SECONDS = 5.0
 """Interval at which a server looks for a lasting reason why it has no leader."""
 
@@ -63,7 +63,7 @@ class Autopilot:
 
     _server: quorum.Server
     _agents: KnownAgents
-    _bootstrap: BootstrapState
+    _connections: Connections
     _config: Callable[[], AutopilotConfig]
     """Returns the thresholds in force."""
     _required: Callable[[], Mapping[str, int]] = dict
@@ -76,6 +76,9 @@ class Autopilot:
     """When this server last lost its leader; `None`: it has not had one."""
     _lacking: dict[str, str] = Factory(dict)
     """The servers that were reported to lack features, and what they lack."""
+
+    def __attrs_post_init__(self) -> None:
+        self._server.amend_statistics = self._amend
 
     async def run(self) -> None:
         """Apply the rules until cancelled."""
@@ -126,39 +129,15 @@ class Autopilot:
     # Requests.
 
     @answers(AddServer)
-    async def admit(self, request: AddServer) -> Admission:
-        """Admit a server as a learner.
-
-        Raises:
-            Unavailable: a voter has its name.
-            ValueError: it asks for another cluster, or lacks a feature.
-
-        """
+    async def admit(self, request: AddServer) -> None:
+        """Raise `ValueError` if a server that wants to take part in Raft lacks a feature."""
         check_leader(self._server)
-        name, digest = request.name, self._bootstrap.digest
-        if request.digest != digest:
-            raise ValueError(f"{name} asks for cluster {request.digest}, this is {digest}")
         await self._server.read_barrier()  # a new leader may not have applied the versions yet
-        async with self._changing:
-            if missing := lacks(request.features, self._required()):
-                raise ValueError(
-                    f"{name} lacks {missing}, which this cluster uses: start it with the same "
-                    f"features and release as the other servers, or as a client agent"
-                )
-            members = self._members
-            if members.is_voter(name):
-                raise Unavailable(
-                    f"a voter is called {name!r}; if its disk is lost it is removed as soon as a "
-                    f"majority of the others is healthy, and {name} is admitted then"
-                )
-            if name in members.learners:  # it joined before, and has lost its log
-                await self._change(without(members, name))
-            members = self._members
-            log.info("%s admits %s as a learner", self._server.id, name)
-            await self._change(
-                quorum.Members(voters=members.voters, learners=(*members.learners, name))
+        if missing := lacks(request.features, self._required()):
+            raise ValueError(
+                f"{request.name} lacks {missing}, which this cluster uses: start it with the same "
+                f"features and release as the other servers"
             )
-        return Admission(digest, self._bootstrap.size)
 
     @answers(RemovePeer)
     async def remove(self, request: RemovePeer) -> int:
@@ -231,45 +210,51 @@ class Autopilot:
     @answers(Health)
     async def health(self, request: Health) -> HealthReport:
         """Return the health of all servers, as the leader sees it; see `Health` for stale ones."""
-        leads = self._server.is_leader
         if request.consistency is not Consistency.STALE:
             check_leader(self._server)
-        self._note()
-        now, statistics = trio.current_time(), self._server.statistics()
-        members, tracker = statistics.members, self._tracker
-        match = {**dict(statistics.match), self._server.id: statistics.last_index}
-        servers = []
-        for name, measured in self._measure().items():
-            if name not in members.everyone and not self._is_alive(name):
-                continue  # it was removed
-            since = tracker.since(name)
-            servers.append(
-                ServerHealth(
-                    name=name,
-                    address=self._address(name),
-                    standing="differs" if measured.differs else measured.status.value,
-                    leader=name == statistics.leader,
-                    voter=members.is_voter(name),
-                    learner=name in members.learners,
-                    healthy=tracker.healthy(name) if leads else not self._absence(name),
-                    stable=0.0 if since is None or not leads else now - since,
-                    contact=measured.contact,
-                    last_index=match.get(name),
-                    term=statistics.term if match.get(name) else None,
-                )
-            )
-        voters = [one for one in servers if one.voter]
-        majority = len(voters) // 2 + 1
-        wanted = max(self._bootstrap.size, self._config().voters_min, len(members.everyone))
-        conflicting = self._agents.cluster.conflicting
-        return HealthReport(
-            healthy=not conflicting
-            and all(one.healthy for one in servers if one.name in members.everyone),
-            failure_tolerance=sum(one.healthy for one in voters) - majority,
-            tolerance_expected=(min(wanted, SERVERS_MAX) - 1) // 2,
-            servers=tuple(servers),
-            conflicting=conflicting,
+        problems = await self._measure()
+        statistics = self._server.statistics()
+        members = statistics.members
+        servers = tuple(
+            self._describe(name, problem, statistics)
+            for name, problem in problems.items()
+            if name in members.everyone or self._is_alive(name)  # else it was removed
         )
+        healthy = {one.name for one in servers if one.healthy}
+        wanted = min(max(self._config().voters_min, len(members.everyone)), SERVERS_MAX)
+        return HealthReport(
+            healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
+            failure_tolerance=len(healthy & {*members.voters}) - len(members.voters) // 2 - 1,
+            tolerance_expected=1 if wanted == 2 else (wanted - 1) // 2,
+            servers=servers,
+            conflicting=self._agents.conflicting,
+        )
+
+    def _describe(self, name: str, problem: str, statistics: quorum.Statistics) -> ServerHealth:
+        now, since = trio.current_time(), self._tracker.since(name)
+        match = {**dict(statistics.match), self._server.id: statistics.last_index}
+        contacts = {**dict(statistics.contacts), self._server.id: now}
+        return ServerHealth(
+            name=name,
+            address=self._address(name),
+            standing=self._status(name).value,
+            leader=name == statistics.leader,
+            voter=statistics.members.is_voter(name),
+            learner=name in statistics.members.learners,
+            healthy=not problem,
+            stable=0.0 if since is None or not self._server.is_leader else now - since,
+            # Until the first answer the contact is the time at which the leader began to send.
+            contact=now - contacts[name] if match.get(name) else None,
+            last_index=match.get(name),
+            term=statistics.term if match.get(name) else None,
+            problem=problem,
+        )
+
+    def why_not_ready(self) -> str:
+        """Return the answer of this server to `Ready`."""
+        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
+
+        return health.check(self._server.statistics()).why
 
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
@@ -288,10 +273,15 @@ class Autopilot:
             f"{loss and '; '}{loss}"
         )
 
-    def amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
-        """Add what `quorum.health` needs: learners are to vote, and gossip shows empty disks."""
-        lost = () if statistics.leader else self._lost_majority(statistics.members)
-        return evolve(statistics, promotes_learners=True, lost=statistics.lost or lost)
+    def _amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
+        """Add what `quorum.health` needs, and only the autopilot and gossip know."""
+        members = statistics.members
+        return evolve(
+            statistics,
+            promotes_learners=len(members.voters) < SERVERS_MAX,
+            lost=statistics.lost or (() if statistics.leader else self._lost_majority(members)),
+            removed=statistics.removed or self._agents.is_foreign(self._agents.me),
+        )
 
     def _describe_loss(self) -> str:
         """Return the diagnosis and the remedy if a majority is lost, or ""."""
@@ -300,11 +290,10 @@ class Autopilot:
 
     def _lost_majority(self, members: quorum.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are no majority."""
-        digest = self._bootstrap.digest
         empty = tuple(
             name
             for name in members.voters
-            if self._is_alive(name) and self._servers[name].metadata.digest != digest
+            if self._is_alive(name) and not self._servers[name].metadata.agreed
         )
         return empty if members.cluster_id and 2 * len(empty) >= len(members.voters) else ()
 
@@ -324,7 +313,7 @@ class Autopilot:
     async def _converge(self) -> float:
         """Make one change after the other until no more is needed; return when to look again."""
         while self._server.is_leader:
-            self._note()
+            await self._measure()
             async with self._changing:
                 self._check_features()
                 decision = decide(
@@ -332,7 +321,6 @@ class Autopilot:
                     self._states(),
                     self._config(),
                     leader=self._server.id,
-                    size=self._bootstrap.size,
                 )
                 if decision is None:
                     break
@@ -343,11 +331,34 @@ class Autopilot:
                 await self._change(members)
         return self._config().interval
 
-    def _note(self) -> None:
+    async def _measure(self) -> dict[str, str]:
+        """Ask all servers whether they are ready; return the problem of each, or "", by name."""
+        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
+
+        members = self._members
+        problems = dict.fromkeys(sorted({*members.everyone, *self._servers}), "")
+
+        async def ask(name: str) -> None:
+            why = self._absence(name) or await self._ask_ready(name)
+            if name in members.voters or why != health.NO_VOTE:
+                problems[name] = why
+
+        async with trio.open_nursery() as nursery:
+            for name in problems:
+                nursery.start_soon(ask, name)
         if self._server.term != self._term:  # a new leader measures again
-            self._term = self._server.term
-            self._tracker = HealthTracker()
-        self._tracker.note(self._measure(), self._config(), now=trio.current_time())
+            self._term, self._tracker = self._server.term, HealthTracker()
+        healthy = {name: not problem for name, problem in problems.items()}
+        self._tracker.note(healthy, now=trio.current_time())
+        return problems
+
+    async def _ask_ready(self, name: str) -> str:
+        if name == self._server.id:
+            return self.why_not_ready()
+        address = self._servers[name].address
+        with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
+            return await self._connections.call(address, Ready(), timeout=READY_SECONDS_MAX)
+        return "does not respond"
 
     def _check_features(self) -> None:
         """Note which servers lack a feature of the cluster, and report each of them once."""
@@ -361,37 +372,17 @@ class Autopilot:
             log.error("autopilot: %s lacks %s, which this cluster uses", name, missing)
         self._lacking = lacking
 
-    def _measure(self) -> dict[str, ServerStats]:
-        """Measure the servers of this data centre and of the configuration, by name."""
-        statistics = self._server.statistics()
-        now = trio.current_time()
-        contacts, match = dict(statistics.contacts), dict(statistics.match)
-        stats = {}
-        for name in sorted({*statistics.members.everyone, *self._servers}):
-            if name == self._server.id:
-                stats[name] = ServerStats(GossipStatus.ALIVE, 0.0, 0)
-                continue
-            contact, status = contacts.get(name), self._status(name)
-            stats[name] = ServerStats(
-                status,
-                # Until the first answer this is the time at which the leader began to send.
-                None if contact is None or not match.get(name) else now - contact,
-                statistics.last_index - match[name] if name in match else None,
-                differs=status is GossipStatus.ALIVE and name in statistics.outvoted,
-            )
-        return stats
-
     def _states(self) -> dict[str, ServerState]:
-        now, tracker = trio.current_time(), self._tracker
+        now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
         return {
             name: ServerState(
-                measured.status,
+                self._status(name),
                 healthy=tracker.healthy(name),
                 stable=tracker.stable(name, now=now),
-                replaced=measured.status is GossipStatus.LOST and self._is_alive(name),
+                silent=name in statistics.silent,
                 lacks=self._lacking.get(name, ""),
             )
-            for name, measured in self._measure().items()
+            for name in sorted({*statistics.members.everyone, *self._servers})
         }
 
     @property
@@ -407,11 +398,10 @@ class Autopilot:
     def _status(self, name: str) -> GossipStatus:
         known = self._servers.get(name)
         if known is None:
-            old = trio.current_time() - self._begun >= GRACE_SECONDS
-            return GossipStatus.LOST if old else GossipStatus.UNKNOWN
+            return GossipStatus.UNKNOWN
         if known.health is MemberHealth.LEFT:
             return GossipStatus.LEFT
-        ours = known.metadata.agreed and known.metadata.digest == self._bootstrap.digest
+        ours = known.metadata.agreed and not self._agents.is_foreign(known)
         return GossipStatus.ALIVE if known.alive and ours else GossipStatus.LOST
 
     def _is_alive(self, name: str) -> bool:

@@ -8,32 +8,25 @@ So a server that is to bootstrap a cluster of N servers takes three steps. It sa
 it publishes it by gossip:
 
 1. It waits until gossip shows exactly N servers of its data centre that expect N servers. Then it
-   *locks* this set of names and nonces, and never locks another one.
+   *locks* this set of names, and never locks another one.
 2. It publishes a digest of the set, and waits until all members of the set have published the same
-   one (or one of them has reached step 3).
-3. All members have locked the set for good, so no other set with one of them can ever be agreed.
-   The set is *agreed*, and Raft starts with it.
+   one (or one of them has reached step 3). It does without members that have failed meanwhile, if
+   the others are a majority.
+3. A majority has locked the set for good. The set is *agreed*, and Raft starts with it.
 
-If two servers lock different sets, neither set is ever agreed. No cluster starts then, and the log
-says what to do.
+If two servers lock different sets, neither set is agreed. No cluster starts then, and the log says
+what to do. A server that lacks a feature of another one is not counted in step 1, because it could
+not apply the entries of that feature.
+
+Raft does the rest (`quorum.core.extensions.identity`). It gives the cluster its ID, and tells a
+server that has lost its disk from the one that had its name before.
+
+Every agent publishes that ID and remembers it, also a client agent and a server without data. A
+server that has heard of an ID never takes the steps above. It asks the leader whether it has all
+features, and then takes part in Raft with an empty log (`catalog.cluster.autopilot`).
 
 A sole founder (N is 1) needs no other server, so it could overlook that it has lost its disk, and
-that its cluster lives on. It therefore listens for calls of that cluster before step 3. If gossip
-shows one meanwhile, it gives up its set, on which nobody else depends, and joins.
-
-A server that lacks a feature of another one is not counted in step 1, because it could not apply
-the entries of that feature.
-
-A nonce identifies the data directory of a server. It is drawn when the directory is empty. A server
-that has lost its disk has forgotten its votes. With its old name and an empty log it could help to
-elect a leader that lacks acknowledged writes. But it has a new nonce, hence another digest, and
-Raft's connections start with the digest (`cluster_id`): the others refuse it.
-
-A server that starts later, or has lost its disk, sees by gossip that the cluster exists, and asks
-to join (`catalog.cluster.autopilot_task`). The leader admits it unless a voter has its name, or it
-lacks a feature: it adds the server to the configuration as a learner, and returns the digest. From
-then on the server takes part in Raft, with an empty log, and gossip shows it with that digest. So a
-voter that gossip shows alive without the digest has lost its disk, and can be removed.
+that its cluster lives on. It therefore listens for calls of that cluster before step 3.
 """
 
 from __future__ import annotations
@@ -45,56 +38,28 @@ from collections.abc import Iterable
 from attrs import evolve, field, frozen
 
 from catalog.cluster.metadata import KnownAgent, lacks
-from catalog.cluster.operator import Admission
-
-
-@frozen(order=True)
-class InitialVoter:
-    """A server with a certain data directory."""
-
-    name: str
-    nonce: str
-
-
-def _sorted_voters(voters: Iterable[InitialVoter]) -> tuple[InitialVoter, ...]:
-    return tuple(sorted(voters))
 
 
 @frozen
 class BootstrapState:
     """The progress of a server in the steps above, which it must not forget."""
 
-    me: InitialVoter
+    name: str
     cluster: str
-    voters: tuple[InitialVoter, ...] = field(default=(), converter=_sorted_voters)
-    """The set that it has locked; empty: none yet."""
+    voters: tuple[str, ...] = ()
+    """The set that it has locked, sorted; empty: none yet, or it has joined a cluster."""
     agreed: bool = False
-    """True if it takes part in Raft: all have locked the set, or it was admitted."""
-    seeds: tuple[str, ...] = ()
-    """The last known addresses of the others, to find them after a restart."""
-    admission: Admission | None = None
-    """The cluster that admitted it; `None` for an initial voter."""
-
-    @property
-    def size(self) -> int:
-        """The number of servers that bootstrapped the cluster."""
-        return len(self.voters) if self.admission is None else self.admission.size
+    """True if it takes part in Raft: the set is agreed, or it was admitted."""
+    cluster_id: str = ""
+    """Raft's ID of the cluster of its data, for the time before Raft runs."""
+    founders: dict[str, str] = field(factory=dict, hash=False)
+    """The addresses of other servers that would bootstrap alone if they lost their disks."""
 
     @property
     def digest(self) -> str:
-        """Identifies the initial voters; empty: it has neither locked a set nor been admitted."""
-        if self.admission is not None:
-            return self.admission.digest
-        if not self.voters:
-            return ""
-        pairs = [[voter.name, voter.nonce] for voter in self.voters]
-        text = json.dumps([self.cluster, pairs], separators=(",", ":"))
-        return hashlib.sha256(text.encode()).hexdigest()[:16]
-
-    @property
-    def cluster_id(self) -> str:
-        """The name of the cluster in Raft's connections and files."""
-        return f"{self.cluster}/{self.digest}"
+        """Stands for the locked set in gossip; empty: there is none."""
+        text = json.dumps(self.voters)
+        return hashlib.sha256(text.encode()).hexdigest()[:16] if self.voters else ""
 
 
 @frozen
@@ -109,7 +74,12 @@ class Pending:
 
 
 def advance(
-    state: BootstrapState, expect: int, known: Iterable[KnownAgent], *, expects_call: bool = False
+    state: BootstrapState,
+    expect: int,
+    known: Iterable[KnownAgent],
+    *,
+    cluster_id: str = "",
+    expects_call: bool = False,
 ) -> tuple[BootstrapState, Pending | None]:
     """Take the steps that are possible; return the progress, and what to wait for (`None`: done).
 
@@ -119,42 +89,43 @@ def advance(
             only joins an existing cluster.
         known: all servers of its data centre in gossip, including itself, failed ones, and those
             that have left.
+        cluster_id: the cluster that it has heard of; empty: none.
         expects_call: a former cluster of this server calls it, or has not had the time to.
 
     """
     by_name = sorted(known, key=lambda one: one.name)
     if state.agreed:
         return state, None
-    servers = [one for one in by_name if one.alive]
-    me = state.me.name
-    members = [one for one in by_name if one.metadata.agreed and one.name != me]
-    if members and len(state.voters) <= 1:
-        return evolve(state, voters=()), _join(me, members)
+    me = state.name
+    if cluster_id:
+        return evolve(state, voters=()), _join(me, cluster_id, by_name)
     if not state.voters:
-        state, waits = _lock(state, expect, servers)
+        servers = [one for one in by_name if one.alive]
+        locked, waits = _lock(state, expect, servers)
         if waits is not None:
             return state, waits
+        for one in servers:
+            if one.metadata.agreed and one.metadata.digest != locked.digest:
+                return state, Pending(f"{me} waits for the cluster that {one.name} is starting")
+        state = locked
     if expects_call and len(state.voters) == 1:
         return state, Pending(
             f"{me} has no data, and starts a new cluster once no server of a former one calls it"
         )
-    return _agree(state, servers)
+    return _agree(state, by_name)
 
 
-def _join(me: str, members: list[KnownAgent]) -> Pending:
+def _join(me: str, cluster_id: str, known: list[KnownAgent]) -> Pending:
     """Return the servers to ask for admission. A cluster whose servers are down still exists."""
-    names = ", ".join(one.name for one in members)
-    if len({one.metadata.digest for one in members}) > 1:
-        return Pending(
-            f"{me} sees servers of two clusters ({names}) and joins neither: stop those that do "
-            f"not belong here, and give each cluster its own name",
-            problem=True,
-        )
-    servers = tuple(one.name for one in members if one.alive)
+    servers = tuple(
+        one.name
+        for one in known
+        if one.alive and one.metadata.agreed and one.metadata.cluster_id == cluster_id
+    )
     if not servers:
         return Pending(
-            f"{me} waits for the servers of this cluster ({names}): none of them is alive; start "
-            f"them with their data",
+            f"{me} waits for the servers of this cluster (ID {cluster_id}): none of them is alive; "
+            f"start them with their data, or restore a backup",
             problem=True,
         )
     return Pending(f"{me} asks {', '.join(servers)} to admit it to their cluster", servers=servers)
@@ -164,7 +135,7 @@ def _lock(
     state: BootstrapState, expect: int, servers: list[KnownAgent]
 ) -> tuple[BootstrapState, Pending | None]:
     """Lock the set of initial voters (step 1)."""
-    me = state.me.name
+    me = state.name
     unlike = [one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)]
     if not expect:
         return state, Pending(
@@ -198,25 +169,23 @@ def _lock(
     if len(servers) < expect:
         missing = expect - len(servers)
         return state, Pending(f"{me} waits for {missing} more servers; here are: {names}")
-    voters = tuple(InitialVoter(one.name, one.metadata.nonce) for one in servers)
-    return evolve(state, voters=voters), None
+    return evolve(state, voters=tuple(one.name for one in servers)), None
 
 
-def _agree(
-    state: BootstrapState, servers: list[KnownAgent]
-) -> tuple[BootstrapState, Pending | None]:
-    """Agree once all initial voters have published the same digest (steps 2 and 3)."""
+def _agree(state: BootstrapState, known: list[KnownAgent]) -> tuple[BootstrapState, Pending | None]:
+    """Agree once the initial voters have published the same digest (steps 2 and 3)."""
     confirmed = {
-        voter: one.metadata.agreed
-        for one in servers
-        if (voter := InitialVoter(one.name, one.metadata.nonce)) in state.voters
-        and one.metadata.digest == state.digest
-    } | {state.me: False}
-    missing = ", ".join(one.name for one in state.voters if one not in confirmed)
-    if not missing or any(confirmed.values()):
+        one.name: one.metadata.agreed
+        for one in known
+        if one.alive and one.metadata.digest == state.digest
+    } | {state.name: False}
+    failed = {one.name for one in known if not one.alive}
+    missing = [name for name in state.voters if name not in confirmed]
+    has_majority = 2 * len(missing) < len(state.voters)
+    if any(confirmed.values()) or (has_majority and failed.issuperset(missing)):
         return evolve(state, agreed=True), None
     return state, Pending(
-        f"{state.me.name} waits until {missing} confirm that they start the cluster together; "
-        f"if that never comes, the servers saw different sets: stop all, empty their directories, "
-        f"start again"
+        f"{state.name} waits until {', '.join(missing)} confirm that they start the cluster "
+        f"together; if that never comes, the servers saw different sets: stop all, empty their "
+        f"directories, start again"
     )

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import cycle
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 from attrs import Factory, define, evolve
@@ -21,13 +21,15 @@ from catalog.cluster.bootstrap import BootstrapState, Pending, advance
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import AddServer, Peers
+from catalog.config import SERVERS_MAX
 from catalog.config.agent import AgentConfig
-from catalog.errors import AgentFailed, CatalogError, StartError
+from catalog.errors import CatalogError, StartError
 from catalog.rpc.connections import Connections
 from catalog.rpc.network import Network
-from quorumkit.addresses import format_address
+from quorumkit.addresses import format_address, parse_address
 
 if TYPE_CHECKING:
+    from quorum import Server
     from quorum.net.link import Link
 
 log = logging.getLogger("catalog")
@@ -57,7 +59,7 @@ class BootstrapTask:
     """The reason why the last request to join failed."""
     _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
 
-    async def run(self, waiting: Callable[[str], None]) -> BootstrapState:
+    async def run(self, waiting: Callable[[str], None]) -> None:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""
         while (waits := await self._advance()) is not None:
             self._log(waits.text, logging.ERROR if waits.problem else logging.INFO)
@@ -66,7 +68,6 @@ class BootstrapTask:
                 continue
             with trio.move_on_after(JOIN_SECONDS if waits.servers else CALL_SECONDS):
                 await self._agents.wait_change()
-        return self._home.state
 
     async def _advance(self) -> Pending | None:
         """Take the steps that are possible now; return what to wait for then."""
@@ -81,12 +82,13 @@ class BootstrapTask:
                 home.state,
                 config.bootstrap_expect,
                 servers,
+                cluster_id=self._agents.identity.id,
                 expects_call=self._network.expects_call,
             )
             if state == home.state:
                 return waits
-            await self._save(state)
-            if names := ", ".join(voter.name for voter in state.voters):
+            await self._save(voters=state.voters, agreed=state.agreed)
+            if names := ", ".join(state.voters):
                 step = "have agreed" if state.agreed else "are chosen"
                 log.info("%s: the initial voters %s %s", config.name, names, step)
 
@@ -97,9 +99,9 @@ class BootstrapTask:
             known = self._agents.known.get(name)
             if known is None:
                 continue
-            request = AddServer(self._config.name, known.metadata.digest, features)
+            request = AddServer(self._config.name, features)
             try:
-                admission = await self._network.connections.call(
+                await self._network.connections.call(
                     known.address, request, timeout=JOIN_SECONDS_MAX
                 )
             except (CatalogError, ValueError) as error:
@@ -107,18 +109,14 @@ class BootstrapTask:
                 self._log(text, logging.ERROR if isinstance(error, ValueError) else logging.INFO)
                 waiting(text)
             else:
-                await self._save(evolve(self._home.state, admission=admission, agreed=True))
+                await self._save(cluster_id=known.metadata.cluster_id, agreed=True)
                 log.info("%s: admitted by %s", self._config.name, name)
                 return True
         return False
 
-    async def _save(self, state: BootstrapState) -> None:
-        await self._home.remember(state)
-        metadata = evolve(self._agents.me.metadata, digest=state.digest, agreed=state.agreed)
-        try:
-            await self._gossip.set_meta(metadata.to_meta())
-        except rumor.MetaTooLarge as error:
-            raise StartError(f"shorten the setting `meta`: {error}") from error
+    async def _save(self, **changes: Any) -> None:
+        await self._home.remember(**changes)
+        await publish(self._gossip, self._agents, self._home.state)
 
     def _log(self, text: str, level: int) -> None:
         if text not in self._logged:
@@ -126,51 +124,71 @@ class BootstrapTask:
             log.log(level, "%s", text)
 
 
-async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, links: Link) -> None:
-    """Tell the Raft links of server `name` the others' addresses, and save them for a restart.
+async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapState) -> None:
+    """Bring an agent's metadata up to date with its cluster and its saved state."""
+    agents.read()
+    old, cluster_id = agents.me.metadata, state.cluster_id or agents.identity.id
+    new = evolve(old, cluster_id=cluster_id, digest=state.digest, agreed=state.agreed)
+    if new != old and agents.me.alive:
+        try:
+            await gossip.set_meta(new.to_meta())
+        except rumor.MetaTooLarge as error:
+            raise StartError(f"shorten the setting `meta`: {error}") from error
+
+
+async def follow_servers(agents: KnownAgents, links: Link) -> None:
+    """Tell the Raft links the addresses of the other servers of this cluster.
 
     A server that does not take part in Raft yet answers no connection. The links do not get its
     address, because they would wait for it before a bootstrap (see `quorum.net.link.FindsCluster`).
     """
     while True:
-        others = {
-            other: format_address(address)
-            for other, address in agents.servers.items()
-            if other != name
-        }
-        for other, address in others.items():
-            if agents.known[other].metadata.agreed:
-                links.learn(other, address)
-        seeds = tuple(sorted(others.values()))
-        if seeds and seeds != home.state.seeds:
-            try:
-                await home.remember(evolve(home.state, seeds=seeds))
-            except OSError as error:
-                raise AgentFailed(str(error)) from error
-            continue  # there may have been changes meanwhile
+        for name, address in agents.servers.items():
+            if name != agents.me.name and agents.known[name].metadata.agreed:
+                links.learn(name, format_address(address))
         await agents.wait_change()
 
 
-async def call_founders(gossip: rumor.Agent, agents: KnownAgents) -> None:
+async def call_founders(
+    gossip: rumor.Agent, agents: KnownAgents, home: DataDirectory, server: Server
+) -> None:
     """Keep calling the servers that are gone, and that would bootstrap alone with an empty disk.
 
-    Raft stops calling a server when it is removed, and gossip tries failed members too rarely.
-    The calls go on until it takes part in Raft: it may refute its failure, and still know nobody.
+    Gossip tries failed members too rarely, and forgets them in a restart. The calls go on until
+    the server takes part in Raft: it may refute its failure, and still know nobody.
     """
     while True:
-        gone = {
-            name: one.address
-            for name, one in agents.known.items()
-            if one.metadata.expect == 1
-            and not (one.alive and one.metadata.agreed)
-            and name != gossip.name
-        }
-        if not gone or not agents.me.alive:
+        founders = _founders(home.state, agents)
+        if founders != home.state.founders:
+            await home.remember(founders=founders)
+            continue
+        if not founders or not agents.me.alive:
             await agents.wait_change()
             continue
-        with trio.move_on_after(CALL_SECONDS_MAX), suppress(rumor.JoinFailed, rumor.AgentClosed):
-            await gossip.rejoin(gone)
+        silent = server.statistics().silent
+        gone = {
+            name: parse_address(address)
+            for name, address in founders.items()
+            if name in silent or not (name in agents.servers and agents.known[name].metadata.agreed)
+        }
+        if gone:
+            with (
+                trio.move_on_after(CALL_SECONDS_MAX),
+                suppress(rumor.JoinFailed, rumor.AgentClosed),
+            ):
+                await gossip.rejoin(gone)
         await trio.sleep(CALL_SECONDS)
+
+
+def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
+    """Return the addresses of the other sole founders; gossip overrides what was saved."""
+    saved = [pair for pair in state.founders.items() if pair[0] not in agents.known]
+    known = [
+        (name, format_address(one.address))
+        for name, one in agents.known.items()
+        if one.metadata.expect == 1 and name != state.name
+    ]
+    return dict([*known, *saved][:SERVERS_MAX])
 
 
 async def wait_removed(name: str, agents: KnownAgents, connections: Connections) -> None:

@@ -8,7 +8,6 @@
     ├── members-wan      see `catalog.wan.pool`
     ├── node-id          see `catalog.config.node_id`
     ├── permissions      see `catalog.features.acl.saved_tokens`
-    ├── raft-cluster     see `catalog.cluster.raft_cluster`
     ├── registrations    see `catalog.features.local.persistence`
     └── raft/            see `quorum.storage`
 
@@ -17,20 +16,20 @@ The progress of the bootstrap is on the disk before others learn of it.
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import trio
-from attrs import define
+from attrs import define, evolve, field
 
 import quorum
 import quorum.storage
-from catalog.cluster.bootstrap import BootstrapState, InitialVoter
+from catalog.cluster.bootstrap import BootstrapState
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
-from catalog.errors import StartError
+from catalog.errors import AgentFailed, StartError
 from quorumkit.system import lock_file
 
 RECORD = "bootstrap.json"
@@ -45,18 +44,29 @@ class DataDirectory:
 
     directory: Path | None
     state: BootstrapState
+    _saving: trio.Lock = field(factory=trio.Lock, init=False)
 
-    async def remember(self, state: BootstrapState) -> None:
-        """Save the progress of the bootstrap; it is durable when this returns."""
-        if self.directory is not None:
-            await trio.to_thread.run_sync(_file(self.directory).save, state)
-        self.state = state
+    async def remember(self, **changes: Any) -> None:
+        """Change these fields of the state; they are durable when this returns.
+
+        Raises:
+            AgentFailed: the file cannot be written.
+
+        """
+        async with self._saving:
+            state = evolve(self.state, **changes)
+            if self.directory is not None:
+                try:
+                    await trio.to_thread.run_sync(_file(self.directory).save, state)
+                except OSError as error:
+                    raise AgentFailed(str(error)) from error
+            self.state = state
 
     def open_storage(self) -> quorum.storage.Storage:
         """Open the storage of Raft; only after the bootstrap."""
         state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.
-        members = quorum.Members(voters=[voter.name for voter in state.voters])
+        members = quorum.Members(voters=state.voters)
         if self.directory is None:
             return quorum.MemoryStorage(members=members)
         directory = self.directory / "raft"
@@ -64,8 +74,8 @@ class DataDirectory:
         has_journal = any(directory.glob(JOURNAL_FILES))
         return quorum.JournalStorage(
             directory,
-            node=state.me.name,
-            cluster=state.cluster_id,
+            node=state.name,
+            cluster=state.cluster,
             members=None if has_journal else members,
         )
 
@@ -78,7 +88,7 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         StartError: the directory cannot be used, or belongs to another server.
 
     """
-    blank = BootstrapState(InitialVoter(config.name, secrets.token_hex(8)), config.cluster)
+    blank = BootstrapState(config.name, config.cluster)
     directory = config.data_dir
     if directory is None or not config.server:
         yield DataDirectory(None, blank)
@@ -94,7 +104,7 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         raise StartError(f"data_dir {directory} cannot be used: {error.strerror}") from error
     with lock:
         state = _read(directory, config)
-        fresh = state is None or not state.digest
+        fresh = state is None or not (state.voters or state.agreed)
         if fresh and not config.bootstrap_expect and not config.join:
             raise StartError(
                 f"data_dir {directory} has no data: say in bootstrap_expect how many servers start "
@@ -102,7 +112,7 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
             )
         home = DataDirectory(directory, blank if state is None else state)
         if state is None:
-            await home.remember(blank)
+            await home.remember()
         yield home
 
 
@@ -113,12 +123,12 @@ def _file(directory: Path) -> SavedFile[BootstrapState]:
 def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
     state = _file(directory).load()
     if state is None:
-        if (directory / "raft").exists():
-            raise StartError(f"data_dir {directory} has a log, but {RECORD} is missing; {REMEDY}")
-        return None
-    if (state.me.name, state.cluster) != (config.name, config.cluster):
+        # A log that `quorum backup restore` has written. It names its server and its cluster.
+        has_journal = any((directory / "raft").glob(JOURNAL_FILES))
+        return BootstrapState(config.name, config.cluster, agreed=True) if has_journal else None
+    if (state.name, state.cluster) != (config.name, config.cluster):
         raise StartError(
-            f"data_dir {directory} belongs to server {state.me.name!r} of cluster "
+            f"data_dir {directory} belongs to server {state.name!r} of cluster "
             f"{state.cluster!r}, not to {config.name!r} of {config.cluster!r}; nothing was "
             f"touched: correct the name, or use another directory"
         )

@@ -9,11 +9,11 @@ from typing import Final
 import trio
 
 import rumor
-from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.requests import Info
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
 from catalog.rpc.connections import Connections
+from catalog.rpc.identity import OtherCluster
 from rumor.seeds import ResolveError, resolve, seed_text
 
 log = logging.getLogger("catalog")
@@ -24,18 +24,20 @@ ANSWER_SECONDS: Final = 1.0
 """The timeout for asking an agent to which data centre it belongs."""
 ASKED_MAX: Final = 2
 """The number of a seed's addresses that are asked."""
+OTHER_DATACENTERS: Final = (
+    "Servers of several data centres join by retry_join_wan, or with catalog join --wan"
+)
 
 
 async def join_cluster(
     config: AgentConfig,
     gossip: rumor.Agent,
     connections: Connections,
-    state: BootstrapState,
     discover: rumor.Discovery | None = None,
     *,
     was_member: bool = False,
 ) -> bool:
-    """Join through the addresses in `config.join` and those known from before a restart.
+    """Join through the addresses in `config.join`.
 
     All of them are resolved at each attempt. The agent is a member as soon as one other agent has
     answered, or has joined this one: servers that start together may each name another one that
@@ -54,7 +56,7 @@ async def join_cluster(
     is_logged = False
     while True:
         try:
-            answered = await gossip.join((*seeds, *state.seeds))
+            answered = await gossip.join(seeds)
         except rumor.JoinFailed as error:
             problem = str(error)
         else:
@@ -63,14 +65,15 @@ async def join_cluster(
             problem = "it leads only to this agent itself"
         if len(gossip.members) > 1:
             return True
-        if not seeds or state.agreed or config.serverless:
+        if config.serverless:
             log.warning("%s", problem)  # the others may start later; gossip tries them again
-            return not seeds
-        if text := await other_datacenter(config, connections, seeds):
-            raise StartError(text)
-        if was_member:
-            log.warning("%s", problem)
             return False
+        text = await other_cluster(config, connections, seeds)
+        if was_member:
+            log.warning("%s", text or problem)
+            return False
+        if text:
+            raise StartError(text)
         where = ", ".join(map(seed_text, seeds))
         if trio.current_time() >= give_up and len(gossip.members) == 1:  # else one joined meanwhile
             raise StartError(
@@ -84,10 +87,10 @@ async def join_cluster(
         await trio.sleep(RETRY_SECONDS)
 
 
-async def other_datacenter(
+async def other_cluster(
     config: AgentConfig, connections: Connections, seeds: Sequence[rumor.Seed]
 ) -> str:
-    """Return an error text if an agent there belongs to another data centre, else an empty one."""
+    """Return an error text if an agent there belongs elsewhere, else an empty one."""
     for seed in seeds:
         try:
             addresses = await resolve(seed)
@@ -96,13 +99,18 @@ async def other_datacenter(
         for address in addresses[:ASKED_MAX]:
             try:
                 info = await connections.call(address, Info(), timeout=ANSWER_SECONDS)
-            except CatalogError:
+            except CatalogError as error:
+                if isinstance(error.__cause__, OtherCluster):
+                    return (
+                        f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. To "
+                        f"move an agent to another cluster, restart it with an empty data_dir. "
+                        f"{OTHER_DATACENTERS}"
+                    )
                 continue  # no agent runs there, or it refuses this one
             if info.datacenter != config.datacenter:
                 return (
                     f"the agent at {seed_text(seed)} belongs to data centre {info.datacenter!r}, "
-                    f"this one to {config.datacenter!r}: servers of several data centres join by "
-                    f"retry_join_wan, or with catalog join --wan"
+                    f"this one to {config.datacenter!r}. {OTHER_DATACENTERS}"
                 )
             break
     return ""

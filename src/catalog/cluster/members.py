@@ -14,9 +14,10 @@ import trio
 
 import rumor
 from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
-from catalog.cluster.raft_cluster import RaftCluster
 from catalog.errors import ProtocolError
+from catalog.rpc.identity import ClusterIdentity
 from quorumkit.addresses import Address
+from quorumkit.cluster_ids import split_id
 
 log = logging.getLogger("catalog")
 
@@ -24,8 +25,10 @@ log = logging.getLogger("catalog")
 class KnownAgents:
     """The known agents, sorted by name."""
 
-    def __init__(self, gossip: rumor.Agent, cluster: RaftCluster) -> None:
-        self.cluster = cluster
+    def __init__(self, gossip: rumor.Agent, identity: ClusterIdentity) -> None:
+        self.identity = identity
+        self.conflicting: tuple[str, ...] = ()
+        """The live servers with the data of another cluster, such as that before a recovery."""
         self.missed_others = False
         """True if the agent knew of other members at its start, and reached none of them."""
         self._members: Mapping[str, rumor.Member] = {}
@@ -36,6 +39,7 @@ class KnownAgents:
         self._invalid: dict[str, int] = {}
         """Members with invalid metadata, with the incarnation that was logged."""
         self._wakeup = trio.Event()
+        identity.on_change = self._sort_out
         self.read()
 
     @property
@@ -62,6 +66,10 @@ class KnownAgents:
         """This agent."""
         return self._known[self._gossip.name]
 
+    def is_foreign(self, agent: KnownAgent) -> bool:
+        """Return true for a server with the data of another cluster."""
+        return agent.metadata.agreed and agent.metadata.cluster_id not in ("", self.identity.id)
+
     def common_features(self, names: Iterable[str]) -> dict[str, int]:
         """Return the features that all these servers have, with the highest version of all.
 
@@ -83,7 +91,6 @@ class KnownAgents:
         async with self._gossip.subscribe(records=False) as events:
             async for _ in events:
                 self.read()
-                await self.cluster.save()
 
     def read(self) -> None:
         """Update the agents from gossip now."""
@@ -103,14 +110,16 @@ class KnownAgents:
         self._invalid = invalid
         if known != self._known:
             self._known = known
-            self.cluster.update(known)
-            self._servers = {
-                name: one.address for name, one in known.items() if self._is_our_server(one)
-            }
-            self._wakeup.set()
-            self._wakeup = trio.Event()
+            for cluster_id in sorted({one.metadata.cluster_id for one in known.values()}):
+                self.identity.learn(cluster_id)
+            self._sort_out()
 
-    def _is_our_server(self, agent: KnownAgent) -> bool:
-        if self.cluster.conflicting and not agent.metadata.agreed:
-            return False  # a new server forwards requests, perhaps to the other cluster
-        return agent.server and agent.alive and not self.cluster.is_foreign(agent)
+    def _sort_out(self) -> None:
+        """Tell this cluster from others, after the members or the identity have changed."""
+        if self.identity.id:  # old servers stay in the pool, so that they hear of a recovery
+            self._gossip.set_cluster_id(split_id(self.identity.id)[0])
+        living = [one for one in self._known.values() if one.server and one.alive]
+        self._servers = {one.name: one.address for one in living if not self.is_foreign(one)}
+        self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
+        self._wakeup.set()
+        self._wakeup = trio.Event()

@@ -6,11 +6,13 @@ It does not know what the servers replicate. Any `quorum.Server` can use it:
         await membership.join()
         raft = await membership.bootstrap(print)
         async with open_server(name, machine, storage=raft.storage, links=raft.links) as server:
-            await Autopilot(server, membership.agents, raft.state, AutopilotConfig).run()
+            nursery.start_soon(membership.follow, server, raft.links)
+            await Autopilot(server, membership.agents, network.connections, AutopilotConfig).run()
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import cache
@@ -31,14 +33,14 @@ from catalog.cluster.bootstrap_task import (
     BootstrapTask,
     call_founders,
     follow_servers,
+    publish,
     wait_removed,
 )
 from catalog.cluster.data_directory import DataDirectory
-from catalog.cluster.join import join_cluster, other_datacenter
+from catalog.cluster.join import join_cluster, other_cluster
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import AgentMetadata
-from catalog.cluster.raft_cluster import RaftCluster
 from catalog.cluster.remembered import RememberedMembers
 from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
 from catalog.cluster.unique_name import UniqueName
@@ -48,7 +50,10 @@ from catalog.rpc.forward import LocalServer, ServerRoute
 from catalog.rpc.network import Network
 from catalog.rpc.request import answers
 from quorumkit.addresses import format_address
+from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
+
+log = logging.getLogger("catalog")
 
 REMOVAL_SECONDS_MAX: Final = 5.0
 """Limit for the wait of a server that leaves, until the others have removed it."""
@@ -56,9 +61,8 @@ REMOVAL_SECONDS_MAX: Final = 5.0
 
 @frozen
 class RaftSetup:
-    """The bootstrap state, storage and links with which a Raft server is opened."""
+    """The storage and the links with which a Raft server is opened."""
 
-    state: BootstrapState
     storage: quorum.storage.Storage
     links: quorum.net.Link
 
@@ -70,11 +74,12 @@ class Membership:
     config: AgentConfig
     gossip: rumor.Agent
     agents: KnownAgents
-    _network: Network
+    network: Network
     _home: DataDirectory
+    _remembered: RememberedMembers
     _nursery: trio.Nursery
     unique_name: UniqueName = Factory(
-        lambda self: UniqueName(self.gossip, self._network.connections, uuid4().hex),
+        lambda self: UniqueName(self.gossip, self.network.connections, uuid4().hex),
         takes_self=True,
     )
 
@@ -86,43 +91,73 @@ class Membership:
                 or another agent has this name.
 
         """
-        config, gossip, connections = self.config, self.gossip, self._network.connections
-        remembered = RememberedMembers(config)
-        was_member = bool(remembered.addresses)
-        joined = await join_cluster(
-            config, gossip, connections, self._home.state, discover, was_member=was_member
-        )
-        await self._nursery.start(remembered.run, gossip, self.agents)
+        config, gossip, connections = self.config, self.gossip, self.network.connections
+        knew_others = bool(self._remembered.addresses)
+        was_member = knew_others or self._home.state.agreed or bool(self.agents.identity.id)
+        self._nursery.start_soon(self.agents.run)
+        joined = await join_cluster(config, gossip, connections, discover, was_member=was_member)
+        await self._nursery.start(self._remembered.run, gossip, self.agents)
         await self.unique_name.check()
         self.agents.read()
-        self.agents.missed_others = (was_member or not joined) and len(gossip.members) == 1
-        self._nursery.start_soon(self.agents.run)
+        self.agents.missed_others = (knew_others or not joined) and len(gossip.members) == 1
+        await publish(gossip, self.agents, self._home.state)
+        self._nursery.start_soon(self._keep_publishing)
         self._nursery.start_soon(self.unique_name.run)
+
+    async def _keep_publishing(self) -> None:
+        while True:
+            published = self.agents.identity.id
+            await publish(self.gossip, self.agents, self._home.state)
+            while self.agents.identity.id == published:
+                await self.agents.wait_change()
 
     async def bootstrap(self, waiting: Callable[[str], None]) -> RaftSetup:
         """Bootstrap a cluster with other servers, or be admitted to one, however long that takes.
 
         `waiting` is called with a description of what the server waits for.
         """
-        config, home, network = self.config, self._home, self._network
+        config, home, network = self.config, self._home, self.network
         task = BootstrapTask(config, home, self.gossip, self.agents, network)
-        state = await task.run(waiting)
-        links = network.open_links(state.cluster_id)
-        self._nursery.start_soon(follow_servers, config.name, home, self.agents, links)
-        self._nursery.start_soon(call_founders, self.gossip, self.agents)
-        return RaftSetup(state, home.open_storage(), links)
+        await task.run(waiting)
+        return RaftSetup(home.open_storage(), network.open_links())
+
+    async def follow(self, server: quorum.Server, links: quorum.net.Link) -> str:
+        """Do a server's duties in gossip until its cluster is replaced by a recovered one.
+
+        Return a text that says so. The server's data must not be used from then on.
+        """
+        identity, home = self.agents.identity, self._home
+        async with background_tasks() as nursery:
+            nursery.start_soon(follow_servers, self.agents, links)
+            nursery.start_soon(call_founders, self.gossip, self.agents, home, server)
+            if not (home.state.cluster_id and server.statistics().cluster_id):
+                await server.wait_applied(1)  # only then is the ID final
+            ours = server.statistics().cluster_id
+            if not succeeds(identity.id, ours):
+                identity.replace(ours)  # the log may be that of a backup
+            if ours != home.state.cluster_id:
+                await home.remember(cluster_id=ours)
+                await publish(self.gossip, self.agents, home.state)
+            while identity.id == ours:
+                await self.agents.wait_change()
+        text = (
+            f"{server.id} has the data of the cluster with ID {ours}, which was recovered as "
+            f"{identity.id}: stop it, and start it with an empty data_dir"
+        )
+        log.error("%s", text)
+        return text
 
     async def leave(self, *, voter: bool) -> None:
         """Tell the others that this agent is gone; a `voter` stays until they have removed it."""
         await self.gossip.leave()
         if voter:
             with trio.move_on_after(REMOVAL_SECONDS_MAX):
-                await wait_removed(self.config.name, self.agents, self._network.connections)
+                await wait_removed(self.config.name, self.agents, self.network.connections)
 
     def route(self, local: Callable[[], LocalServer | str], random: Random) -> ServerRoute:
         """Return the route of this server; `local` returns it, or else what it waits for."""
         return ServerRoute(
-            self._network.connections,
+            self.network.connections,
             lambda: self.agents.servers,
             local=local,
             bootstrapped=lambda: self.agents.bootstrapped,
@@ -145,11 +180,11 @@ class Membership:
             uptime=self.unique_name.uptime,
         )
         if server is None:
-            return info
+            return evolve(info, epoch=self._home.state.cluster_id or None)
         statistics = server.statistics()
         return evolve(
             info,
-            epoch=self._home.state.digest,
+            epoch=statistics.cluster_id,
             role=statistics.role.value,
             term=statistics.term,
             leader=statistics.leader,
@@ -174,7 +209,7 @@ class Membership:
         try:
             return await self.gossip.join(request.addresses)
         except rumor.JoinFailed as error:
-            text = await other_datacenter(self.config, self._network.connections, request.addresses)
+            text = await other_cluster(self.config, self.network.connections, request.addresses)
             raise Unavailable(text or str(error)) from error
 
     @answers(ForceLeave)
@@ -208,10 +243,15 @@ async def open_membership(
         AgentFailed: an agent that started earlier has the same name; the block was cancelled.
 
     """
+    remembered, identity = RememberedMembers(config), network.connections.identity
+    identity.learn(home.state.cluster_id)
+    identity.learn(remembered.cluster_id)
+    cluster_id = home.state.cluster_id or identity.id
+    metadata = evolve(_metadata(config, home.state, features), cluster_id=cluster_id)
     async with (
         network.open_gossip(
             config.name,
-            meta=_metadata(config, home.state, features).to_meta(),
+            meta=metadata.to_meta(),
             config=evolve(config.gossip, records_bytes_max=rumor.RECORDS_BYTES_CEILING),
             cluster=config.pool,
             cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
@@ -220,8 +260,8 @@ async def open_membership(
         ) as gossip,
         background_tasks() as nursery,
     ):
-        agents = KnownAgents(gossip, RaftCluster(config))
-        yield Membership(config, gossip, agents, network, home, nursery)
+        agents = KnownAgents(gossip, identity)
+        yield Membership(config, gossip, agents, network, home, remembered, nursery)
 
 
 def _metadata(
@@ -235,7 +275,6 @@ def _metadata(
         config.datacenter,
         config.meta,
         expect=config.bootstrap_expect,
-        nonce=state.me.nonce,
         digest=state.digest,
         agreed=state.agreed,
         wan=config.advertise_wan or "",

@@ -1,9 +1,9 @@
 """The metadata that agents send by gossip.
 
-It is a small map of texts for each member: its role, its data centre, the user's own metadata, and
-for servers the data that `catalog.cluster.bootstrap` needs. The address is that of gossip, because
-an agent has one port for all protocols. The name of a member is also that of its node and of its
-Raft server.
+It is a small map of texts for each member: its role, its data centre, its cluster ID, the user's
+own metadata, and for servers the data that `catalog.cluster.bootstrap` needs. The address is that
+of gossip, because an agent has one port for all protocols. The name of a member is also that of its
+node and of its Raft server.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ class AgentMetadata:
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     expect: int = 0
     """The server's setting `bootstrap_expect`."""
-    nonce: str = ""
-    """Identifies the data of the server; it changes if the server lost its disk."""
+    cluster_id: str = ""
+    """Raft's ID of the agent's cluster, for a server that of its data; empty: it knows none."""
     digest: str = ""
     """The set of initial voters to which the server is committed; empty if it is to none."""
     agreed: bool = False
-    """True if the server knows that all initial voters are committed to the same set."""
+    """True if the server takes part in Raft."""
     wan: str = ""
     """`host:port` at which servers of other data centres reach this one; empty if they cannot."""
     node_id: str = ""
@@ -55,8 +55,9 @@ class AgentMetadata:
         """Return the map that gossip sends."""
         ours = {"role": self.role.value, "dc": self.datacenter}
         ours |= {"id": self.node_id} if self.node_id else {}
+        ours |= {"raft": self.cluster_id} if self.cluster_id else {}
         if self.role is Role.SERVER:
-            ours |= {"expect": str(self.expect), "nonce": self.nonce, "vote": self.digest}
+            ours |= {"expect": str(self.expect), "vote": self.digest}
             ours |= {"agreed": "1"} if self.agreed else {}
             ours |= {"wan": self.wan} if self.wan else {}
             ours |= {"has": _join_features(self.features)} if self.features else {}
@@ -80,7 +81,7 @@ class AgentMetadata:
                     if key.startswith(USER_PREFIX)
                 },
                 expect=int(meta.get("expect", "0")),
-                nonce=meta.get("nonce", ""),
+                cluster_id=meta.get("raft", ""),
                 digest=meta.get("vote", ""),
                 agreed=meta.get("agreed") == "1",
                 wan=meta.get("wan", ""),

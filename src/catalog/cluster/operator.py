@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from attrs import field, frozen
-from attrs.validators import gt, min_len
 
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.limits import check_name
@@ -13,28 +12,15 @@ from catalog.rpc.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Consistency, Request, request
 
 
-@frozen
-class Admission:
-    """The cluster that a new server was admitted to."""
-
-    digest: str = field(validator=min_len(1))
-    """Identifies the set of servers that bootstrapped the cluster."""
-    size: int = field(validator=gt(0))
-    """The number of servers that bootstrapped the cluster."""
-
-
 @request(Answerer.LEADER, any_datacenter=False, from_servers=True, needs=OPEN)
 @frozen
-class AddServer(Request[Admission]):
-    """Admit a server as a learner with an empty log; sent by the server itself.
+class AddServer(Request[None]):
+    """Ask whether a server with an empty log may take part in Raft; sent by the server itself.
 
-    `Unavailable` while a voter has the same name: that one must be removed first. `ValueError` if
-    the server lacks a feature that the cluster uses.
+    `ValueError` if it lacks a feature that the cluster uses.
     """
 
     name: str = field(validator=check_name)
-    digest: str
-    """The cluster that the server wants to join."""
     features: Mapping[str, int] = field(factory=dict, hash=False)
     """The server's features, each with the highest version that it supports."""
 
@@ -89,18 +75,18 @@ class TransferLeadership(Request[str]):
 
 @frozen
 class ServerHealth:
-    """The health of a server, as the leader's autopilot judges it."""
+    """The health of a server, as the leader sees it."""
 
     name: str
     address: str
     """`host:port`; empty: gossip does not know the server."""
     standing: str
-    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown; or
-    `differs`, if it is alive and its replica is not that of the majority."""
+    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown."""
     leader: bool
     voter: bool
     learner: bool
     healthy: bool
+    """True if it is `Ready`, or a learner that lacks only its vote."""
     stable: float
     """Seconds since `healthy` last changed."""
     contact: float | None
@@ -109,6 +95,8 @@ class ServerHealth:
     """The last log entry at which the server's log is known to equal the leader's."""
     term: int | None
     """The leader's term if the server has answered in it."""
+    problem: str = ""
+    """The reason why it is not healthy."""
 
 
 @frozen
@@ -121,8 +109,8 @@ class HealthReport:
     """The number of healthy voters that can fail before the majority is lost; negative if it is
     already lost."""
     tolerance_expected: int
-    """The failure tolerance once all servers are healthy voters, and at least as many as at the
-    bootstrap."""
+    """The failure tolerance once all servers are healthy voters, and at least `voters_min`. It is
+    1 for two servers, so they never reach it."""
     servers: tuple[ServerHealth, ...]
     conflicting: tuple[str, ...] = ()
     """The live servers in this gossip pool that belong to another Raft cluster."""
@@ -133,8 +121,7 @@ class HealthReport:
 class Health(Request[HealthReport]):
     """Return the health of all servers, as the leader sees it.
 
-    `STALE`: without a leader any server answers, and counts those as healthy that gossip shows
-    alive with their data.
+    `STALE`: without a leader any server answers, and says what each one lacks.
     """
 
     consistency: Consistency = Consistency.DEFAULT

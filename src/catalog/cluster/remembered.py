@@ -1,4 +1,8 @@
-"""The members that an agent remembers on its disk, for a restart while no seed answers."""
+"""The cluster and the members that an agent remembers on its disk.
+
+The members are for a restart while no seed answers. They are called by name and with the cluster
+ID, so whoever has one of their addresses by then ignores the call.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +40,7 @@ class Saved:
     """The name of the gossip pool."""
     addresses: dict[str, str]
     """`host:port` by the name of the member."""
+    cluster_id: str = ""
 
 
 class RememberedMembers:
@@ -45,9 +50,11 @@ class RememberedMembers:
         self._config = config
         self._file = SavedFile(config.data_dir, FILE, Saved, "delete it")
         self.addresses: dict[str, rumor.Address] = {}
-        with suppress(StartError, ValueError):  # it is only a hint
+        self.cluster_id = ""
+        with suppress(StartError, ValueError):  # the agent is then like a new one
             if (saved := self._file.load()) is not None and saved.pool == config.pool:
                 self.addresses = {name: parse_address(one) for name, one in saved.addresses.items()}
+                self.cluster_id = saved.cluster_id
 
     async def run(
         self,
@@ -64,11 +71,13 @@ class RememberedMembers:
             await self._rejoin(gossip)
         while self._file.directory is not None:
             agents.read()
-            if (chosen := self._choose(agents)) == self.addresses:
+            current = self._choose(agents), agents.identity.id
+            if current == (self.addresses, self.cluster_id):
                 await agents.wait_change()
                 continue
-            self.addresses = chosen
-            saved = Saved(self._config.pool, {n: format_address(a) for n, a in chosen.items()})
+            self.addresses, self.cluster_id = current
+            addresses = {name: format_address(one) for name, one in self.addresses.items()}
+            saved = Saved(self._config.pool, addresses, self.cluster_id)
             try:
                 await trio.to_thread.run_sync(self._file.save, saved)
             except OSError as error:
@@ -80,11 +89,11 @@ class RememberedMembers:
                 await gossip.rejoin(self.addresses)
 
     def _choose(self, agents: KnownAgents) -> dict[str, rumor.Address]:
-        """Prefer living members, and those that were chosen before, so that writes are rare."""
+        """Prefer servers, living members, and those chosen before, so that writes are rare."""
         others = [
             one
             for one in agents.known.values()
             if one.name != self._config.name and one.health is not MemberHealth.LEFT
         ]
-        others.sort(key=lambda one: (not one.alive, one.name not in self.addresses))
+        others.sort(key=lambda one: (not one.server, not one.alive, one.name not in self.addresses))
         return {one.name: one.address for one in islice(others, MEMBERS_MAX)}

@@ -78,6 +78,7 @@ class AgentInfo:
     cluster: str
     version: str
     epoch: str | None = None
+    """The ID of the cluster whose data the server has."""
     role: str | None = None
     term: int | None = None
     leader: str | None = None
@@ -105,6 +106,16 @@ class AgentInfo:
 @frozen
 class Info(Request[AgentInfo]):
     """Return a summary of the agent."""
+
+
+@request(Answerer.AGENT, needs=OPEN)
+@frozen
+class Ready(Request[str]):
+    """Return the reason why the agent is not ready; empty if it is.
+
+    For a server this is the judgement of `quorum.health`. Probes, `Health` and the autopilot all
+    use it. Another agent is ready once it knows a server.
+    """
 
 
 @frozen

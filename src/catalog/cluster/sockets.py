@@ -31,8 +31,16 @@ from quorumkit.addresses import Address
 from quorumkit.nursery import background_tasks
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
 
-RAFT_MODULES: Final = ("quorum.trio.server", "quorum.net.tcp", "quorum.storage.journal_storage")
+RAFT_MODULES: Final = (
+    "quorum.trio.server",
+    "quorum.net.tcp",
+    "quorum.storage.journal_storage",
+    "quorum.health",
+)
 """Only servers import these. They do so before gossip starts, because importing blocks."""
+RAFT_CALL_FACTOR: Final = 4
+"""A sole founder waits this many times as long while some Raft server calls its port. If that is
+one of its own cluster, it soon misses the answer, and calls by gossip."""
 
 
 @define(eq=False, kw_only=True)
@@ -61,13 +69,14 @@ class SocketNetwork:
 
     @property
     def expects_call(self) -> bool:
-        """See `Network.expects_call`. Raft calls a member, and `call_founders` one that is gone."""
+        """See `Network.expects_call`. The calls are those of `call_founders`."""
         config = self.config
         if config.data_dir is None or not parse_address(config.bind)[1]:
             return False  # it has no disk to lose, or nobody knows its port
         seconds = 2 * (config.raft.election_timeout + CALL_SECONDS)
-        is_early = trio.current_time() < self._gossip_began + seconds
-        return is_early or QUORUM_MAGIC in self.listener.held
+        if QUORUM_MAGIC in self.listener.held:
+            seconds *= RAFT_CALL_FACTOR
+        return trio.current_time() < self._gossip_began + seconds
 
     @asynccontextmanager
     async def open_gossip(self, name: str, **settings: Any) -> AsyncIterator[rumor.Agent]:
@@ -90,7 +99,7 @@ class SocketNetwork:
         members = {} if self.gossip is None else self.gossip.members
         return [name for name, member in members.items() if member.address == address]
 
-    def open_links(self, cluster_id: str) -> quorum.TcpLinks:
+    def open_links(self) -> quorum.TcpLinks:
         """See `Network.open_links`."""
         config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
         listener.ready.set()
@@ -102,7 +111,7 @@ class SocketNetwork:
         # Gossip has ruled out an existing cluster before these links are opened.
         return quorum.TcpLinks(
             config.name,
-            cluster_id,
+            config.cluster,
             listener=listener,
             config=config.raft,
             tls=tls,
@@ -158,6 +167,7 @@ async def open_network(
                 cluster=cluster,
                 name=name,
                 datacenter=config.datacenter,
+                identity=connections.identity,
                 trust=trust,
                 claims=(lambda hello: certified(hello.name)) if wan else None,
                 per_host_max=config.connections_per_host_max,

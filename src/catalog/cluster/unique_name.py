@@ -15,9 +15,10 @@ from attrs import field, frozen
 
 import rumor
 from catalog.cluster.requests import Info
-from catalog.errors import AgentFailed, CatalogError, ProtocolError, StartError
+from catalog.errors import AgentFailed, CatalogError, StartError
 from catalog.rpc.connections import Connections
 from quorumkit.addresses import Address, format_address
+from quorumkit.cluster_ids import succeeds
 
 ANSWER_SECONDS: Final = 3.0
 """The timeout for the other agent's answer."""
@@ -38,11 +39,11 @@ class UniqueName:
         """Seconds since this agent started."""
         return trio.current_time() - self._started
 
-    async def check(self, *, starting: bool = True) -> None:
+    async def check(self) -> None:
         """Raise `StartError` if an agent that started earlier has the same name."""
         name = self.gossip.name
         rival = self.gossip.conflicts.get(name)
-        if rival is not None and await self._is_older(rival, starting=starting):
+        if rival is not None and await self._is_older(rival):
             raise StartError(
                 f"an agent named {name!r} already runs at {format_address(rival)}; this one ends: "
                 f"give it another name, or stop that one"
@@ -54,18 +55,18 @@ class UniqueName:
             async for event in events:
                 if isinstance(event, rumor.Conflicted) and event.member.name == self.gossip.name:
                     try:
-                        await self.check(starting=False)
+                        await self.check()
                     except StartError as error:
                         raise AgentFailed(str(error)) from error
 
-    async def _is_older(self, address: Address, *, starting: bool) -> bool:
+    async def _is_older(self, address: Address) -> bool:
         """Return true if an agent with our name runs at this address, and started before us."""
         try:
             info = await self.connections.call(address, Info(), timeout=ANSWER_SECONDS)
-        except CatalogError as error:
-            # A failed handshake shows that an agent runs there. It also fails when a newcomer ends
-            # because of this conflict, so it never ends an agent that has started.
-            return starting and isinstance(error.__cause__, ProtocolError)
+        except CatalogError:
+            return False  # it is gone, or the address belongs to another cluster now
         if info.name != self.gossip.name or info.instance == self.instance:
             return False
+        if info.epoch and succeeds(self.connections.identity.id, info.epoch):
+            return False  # it is a server from before a recovery
         return (info.uptime, info.instance) > (self.uptime, self.instance)

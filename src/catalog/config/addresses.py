@@ -14,6 +14,8 @@ def parse_address(text: str, *, what: str = "address") -> Address:
         ConfigError: `text` is something else; the message begins with `what`.
 
     """
+    if not isinstance(text, str):
+        raise ConfigError(f"{what} must be a text of the form host:port, not {text!r:.100}")
     try:
         return addresses.parse_address(text)
     except ValueError as error:

@@ -26,7 +26,7 @@ from catalog.config.autopilot import AutopilotConfig
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
 from catalog.limits import WILDCARDS, check_meta, check_name, frozen_mapping
-from quorumkit.addresses import is_srv_name
+from quorumkit.addresses import address_list, is_srv_name
 from rumor.keyring import KEY_BYTES
 
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
@@ -129,9 +129,7 @@ def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None)
 
 
 def _strings(value: Iterable[str]) -> tuple[str, ...]:
-    if isinstance(value, str):
-        raise ConfigError(f"join must be a sequence of addresses, not the text {value!r}")
-    return tuple(value)
+    return address_list(value)
 
 
 @frozen
@@ -211,7 +209,7 @@ class AgentConfig:
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
     """Connections for requests that one host may open to this agent."""
     autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
-    """The thresholds by which the leader adds voters and removes lost servers."""
+    """The rules by which the leader adds voters and replaces lost ones."""
     raft: quorum.config.Config = field(default=RAFT, kw_only=True)
     gossip: rumor.config.Config = field(factory=rumor.config.Config.lan, kw_only=True)
     gossip_wan: rumor.config.Config = field(factory=rumor.config.Config.wan, kw_only=True)

@@ -1,4 +1,4 @@
-"""The autopilot's configuration: when a server is healthy, and what the leader may do by itself.
+"""The autopilot's configuration: what the leader may do by itself, and when.
 
 The leader uses its own settings until an operator changes the configuration of the cluster. From
 then on that is part of the catalog, and the settings are ignored.
@@ -27,17 +27,13 @@ class AutopilotConfig:
 
     interval: float = field(default=2.0, converter=_float, validator=SECONDS)
     """Seconds between two checks of all servers."""
-    contact_seconds_max: float = field(default=0.2, converter=_float, validator=SECONDS)
-    """The longest time since a healthy server's last answer to the leader."""
-    trailing_entries_max: int = field(default=250, validator=check_count)
-    """The largest number of log entries that a healthy server may lack."""
     stable_seconds: float = field(default=10.0, converter=_float, validator=SECONDS)
     """Seconds for which a learner must have been healthy before it becomes a voter."""
     remove_lost: bool = field(default=True, validator=instance_of(bool))
-    """True if the leader may remove lost servers."""
+    """True if a new voter takes the place of a lost one, and if lost learners are removed."""
     voters_min: int = field(default=0, validator=check_count)
-    """The number of voters that must remain when lost servers are removed. At least as many as
-    bootstrapped the cluster remain in any case."""
+    """The number of voters that the cluster should have. Below it no lost voter is exchanged, and
+    `Health` expects more servers."""
 
 
 @frozen

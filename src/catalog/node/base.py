@@ -50,6 +50,8 @@ class BaseNode(Registry):
         """The gossip agent in the pool of this data centre."""
         self.agents = membership.agents
         """The members of that pool, with their decoded metadata."""
+        self.connections = membership.network.connections
+        """Sends requests to those members."""
         self.pool = pool
         """The WAN gossip pool; `None`: this node is not in it."""
         self.features = features

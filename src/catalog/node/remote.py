@@ -2,13 +2,14 @@
 
 Requests about the agent itself (registrations, heartbeats, members, info) go to that agent only.
 All others can be answered by any agent. So if this one does not respond, the client asks the
-servers that it has learned of, and subscriptions continue there.
+servers that it has learned of, and subscriptions continue there. It stays with the cluster that it
+has reached first (`catalog.rpc.identity`).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from math import inf
 from random import Random
@@ -19,14 +20,14 @@ import trio
 from catalog.cluster.requests import Info, MemberHealth, Members, Role
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust
-from catalog.errors import CatalogError, NoServers, PermissionDenied
+from catalog.errors import CatalogError, ConfigError, NoServers, PermissionDenied
 from catalog.node.client import Registry
 from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import SocketConnections, open_connections
 from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
 from catalog.rpc.request import Answerer, Request
 from catalog.rpc.unchecked import evolve_unchecked
-from quorumkit.addresses import Address
+from quorumkit.addresses import Address, address_list
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
@@ -54,6 +55,7 @@ class RemoteRegistry(Registry):
         *,
         hold: float,
         token: str = "",
+        others: Sequence[Address] = (),
     ) -> None:
         self._token = token
         self.random = Random()
@@ -63,10 +65,11 @@ class RemoteRegistry(Registry):
         """The time from which the members may be listed again."""
         self._connections = connections
         self._address = home
+        self._has_others = bool(others)
         self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
         self._anyone = Forwarder(
             connections,
-            lambda: [home, *(one for one in self._servers if one != home)],
+            lambda: list(dict.fromkeys([home, *self._servers, *others])),
             hold=hold,
             random=self.random,
         )
@@ -87,7 +90,7 @@ class RemoteRegistry(Registry):
             except CatalogError as error:
                 log.info("the agent does not respond: %s", error)
                 self._list_at = -inf
-                if self._servers:  # the agent may be a server that was replaced for good
+                if self._servers or self._has_others:  # the agent may be gone for good
                     with suppress(CatalogError):
                         await self._learn_servers(self._anyone)
                 await trio.sleep(RETRY_SECONDS)
@@ -113,7 +116,7 @@ class RemoteRegistry(Registry):
 
 @asynccontextmanager
 async def connect_node(
-    address: str,
+    address: str | Iterable[str],
     *,
     cluster: str | None = None,
     hold: float = HOLD_SECONDS,
@@ -126,8 +129,10 @@ async def connect_node(
     The client can send the commands and queries of every feature that this node has.
 
     Args:
-        address: `host:port` of any agent.
-        cluster: refuse an agent of another cluster; `None`: accept any cluster.
+        address: `host:port` of any agent, or several as a list or with commas. Requests about
+            the agent itself go to the first one that answers now.
+        cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
+            the client stays with the cluster that it reaches first.
         hold: for how many seconds a request is tried while no agent can be reached.
         trust: the certificates for TLS, if the agents use it.
         token: the secret of an access token, if the agents use them; see docs/access-control.md.
@@ -140,21 +145,34 @@ async def connect_node(
 
     """
     require_trio("catalog")
-    home = parse_address(address)
+    addresses = [parse_address(one) for one in address_list(address)]
+    if not addresses:
+        raise ConfigError("there is no address to connect to: give host:port of an agent")
     async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
-        await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))
+        home = await _reach(connections, addresses, RetryBudget(hold if wait else 0.0, Random()))
+        others = [one for one in addresses if one != home]
         async with background_tasks() as nursery:
-            client = RemoteRegistry(connections, home, nursery, hold=hold, token=token)
+            client = RemoteRegistry(
+                connections, home, nursery, hold=hold, token=token, others=others
+            )
             nursery.start_soon(client.watch_agent)
             yield client
 
 
-async def _reach(connections: SocketConnections, address: Address, budget: RetryBudget) -> None:
-    """Make the first connection; an agent that refuses the handshake is not tried again."""
+async def _reach(
+    connections: SocketConnections, addresses: Sequence[Address], budget: RetryBudget
+) -> Address:
+    """Return the first address that answers. If all refuse the handshake, do not try again."""
     while True:
-        try:
-            return await connections.check(address)
-        except NoServers as error:
-            if not isinstance(error.__cause__, OSError | trio.TooSlowError):
-                raise
-            await budget.pause(error)
+        errors: list[NoServers] = []
+        for address in addresses:
+            try:
+                await connections.check(address)
+            except NoServers as error:
+                errors.append(error)
+            else:
+                return address
+        failure = errors[0] if len(errors) == 1 else NoServers("; ".join(map(str, errors)))
+        if not any(isinstance(one.__cause__, OSError | trio.TooSlowError) for one in errors):
+            raise failure
+        await budget.pause(failure)

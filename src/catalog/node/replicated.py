@@ -8,7 +8,7 @@ gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Any, Final, TypeVar
@@ -21,7 +21,7 @@ from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.keyring import change_keys
 from catalog.cluster.membership import Membership, open_membership
-from catalog.cluster.requests import AgentInfo, ChangeKeyring, Info, KeysReport
+from catalog.cluster.requests import AgentInfo, ChangeKeyring, Info, KeysReport, Ready
 from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
@@ -48,8 +48,7 @@ async def open_replica(
 
     The block begins when the server belongs to a cluster: once `config.bootstrap_expect` servers
     have found each other, or an existing cluster has admitted it. Until then the log says what it
-    waits for. A new server becomes a voter by itself, and a dead one is removed when enough others
-    vote.
+    waits for. A new server becomes a voter by itself, and takes the place of a dead one.
 
     Args:
         config: the settings of a server (`server=True`), without access control or `bind_wan`.
@@ -94,13 +93,17 @@ async def open_replica(
             autopilot = Autopilot(
                 replica.server,
                 membership.agents,
-                raft.state,
+                network.connections,
                 config=lambda: config.autopilot,
                 required=lambda: FEATURES,
             )
-            replica.server.amend_statistics = autopilot.amend
             tasks.start_soon(autopilot.run)
-            requests.enter(Running(replica.server, handlers_of(autopilot), autopilot.outage))
+            requests.enter(Running(replica.server, handlers_of(autopilot), autopilot))
+
+            async def follow() -> None:
+                requests.enter(await membership.follow(replica.server, raft.links))
+
+            tasks.start_soon(follow)
             yield replica
 
 
@@ -122,7 +125,11 @@ class Running:
 
     server: quorum.Server
     handlers: Handlers
-    outage: Callable[[], str]
+    autopilot: Autopilot
+
+    def outage(self) -> str:
+        """Describe why there is no leader."""
+        return self.autopilot.outage()
 
 
 @define(eq=False)
@@ -149,6 +156,11 @@ class Requests:
         if isinstance(self._state, str):
             return evolve(self._membership.describe(None), state=self._state)
         return evolve(self._membership.describe(self._state.server), state="running")
+
+    @answers(Ready)
+    async def _ready(self, _request: Ready) -> str:
+        state = self._state
+        return state if isinstance(state, str) else state.autopilot.why_not_ready()
 
     @answers(ChangeKeyring)
     async def _change_keys(self, request: ChangeKeyring) -> KeysReport:

@@ -34,6 +34,7 @@ from catalog.cluster.requests import (
     InspectCluster,
     Leave,
     Metrics,
+    Ready,
     Reload,
 )
 from catalog.config.tls import Trust
@@ -288,6 +289,13 @@ class RunningNode(BaseNode):
         if self.config.server:
             return state if isinstance(state, str) else "running"
         return "running" if self.config.serverless or self.agents.servers else "no server is known"
+
+    @answers(Ready)
+    async def _ready(self, _request: Ready) -> str:
+        if self.server is not None:
+            return self.server.autopilot.why_not_ready()
+        activity = self._activity()
+        return "" if activity == "running" else activity
 
     @answers(Leave)
     async def _leave_on_request(self, _request: Leave) -> None:

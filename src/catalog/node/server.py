@@ -14,7 +14,6 @@ from attrs import frozen
 
 import quorum
 from catalog.cluster.autopilot_task import Autopilot
-from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
@@ -30,6 +29,7 @@ from catalog.store.query import Query
 from catalog.store.replica import Replica
 from catalog.store.store import ReplicatedStore
 from catalog.watch.server import Subscriptions
+from quorumkit.nursery import background_tasks
 
 log = logging.getLogger("catalog")
 
@@ -76,7 +76,6 @@ class RunningServer:
         node: BaseNode,
         raft: quorum.Server,
         db: ReplicatedStore,
-        state: BootstrapState,
         plan: ServerPlan,
     ) -> None:
         config = node.config
@@ -86,10 +85,14 @@ class RunningServer:
         self._started = trio.current_time()
         self.db = db
         """The tables of this replica. Only commands may change them."""
-        self.replica = Replica(raft, db, state.digest, node.agents.common_features)
+        self.replica = Replica(raft, db, raft.statistics().cluster_id, node.agents.common_features)
         settings = AutopilotSettings(self.replica, config.autopilot)
         self.autopilot = Autopilot(
-            raft, node.agents, state, lambda: settings.in_force().config, lambda: db.versions
+            raft,
+            node.agents,
+            node.connections,
+            lambda: settings.in_force().config,
+            lambda: db.versions,
         )
         self.parts: list[Part] = []
         for construct in plan.parts:
@@ -171,6 +174,7 @@ class RunningServer:
     async def run(self) -> None:
         """Run the tasks of the kernel and of the features, until cancelled."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._note_cluster)
             nursery.start_soon(self.replica.run)
             nursery.start_soon(self.autopilot.run)
             for part in self.parts:
@@ -178,6 +182,10 @@ class RunningServer:
             nursery.start_soon(self.while_leading, self._raise_versions)
             for work in self._leader_work:
                 nursery.start_soon(self.while_leading, partial(self._do_work, work))
+
+    async def _note_cluster(self) -> None:
+        await self.raft.wait_applied(1)
+        self.replica.epoch = self.raft.statistics().cluster_id
 
     async def _wait_members_or_restore(self) -> None:
         with trio.CancelScope() as scope:
@@ -220,7 +228,7 @@ class ServerTask:
         self._plan = plan
 
     async def run(self) -> None:
-        """Run the server until cancelled; raise `StartError` or `AgentFailed` if it cannot."""
+        """Run the server as long as its cluster lasts; raise `StartError` or `AgentFailed`."""
         node = self._node
         setup = await self._membership.bootstrap(self._enter)
         db = self._plan.make_store()
@@ -233,9 +241,11 @@ class ServerTask:
                 config=node.config.raft,
                 random=Random(node.random.getrandbits(64)),
             ) as raft:
-                server = RunningServer(node, raft, db, setup.state, self._plan)
+                server = RunningServer(node, raft, db, self._plan)
                 self._enter(server)
-                await server.run()
+                async with background_tasks() as nursery:
+                    nursery.start_soon(server.run)
+                    self._enter(await self._membership.follow(raft, setup.links))
         except (quorum.QuorumError, OSError) as error:
             if isinstance(self.state, str):
                 raise StartError(str(error)) from error

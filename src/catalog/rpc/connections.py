@@ -11,12 +11,13 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import cached_property
 from itertools import count
 from math import inf
 from typing import Any, TypeVar, assert_never
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
@@ -37,6 +38,7 @@ from catalog.rpc.frames import (
     Ping,
     Result,
 )
+from catalog.rpc.identity import ClusterIdentity, OtherCluster
 from catalog.rpc.request import PUSHES_MAX, Request, Streaming
 from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
@@ -67,6 +69,11 @@ Claims = Callable[[Address, Hello], Sequence[str]]
 
 class Connections(ABC):
     """Sends requests to other agents."""
+
+    @cached_property
+    def identity(self) -> ClusterIdentity:
+        """The cluster of the sender. No request goes to an agent of another one."""
+        return ClusterIdentity()
 
     @abstractmethod
     async def fetch(
@@ -124,7 +131,12 @@ class PendingCall:
 class Connection:
     """One connection to an agent."""
 
-    def __init__(self, channel: Channel, address: str) -> None:
+    def __init__(
+        self, channel: Channel, address: str, identity: ClusterIdentity, cluster_id: str
+    ) -> None:
+        self._identity = identity
+        self._cluster_id = cluster_id
+        """The cluster of the agent."""
         self._channel = channel
         self._address = address
         self._numbers = count(1)
@@ -142,7 +154,8 @@ class Connection:
     def usable(self) -> bool:
         """True if the next request can be sent by this connection."""
         fresh = trio.current_time() - self._used < IDLE_SECONDS_MAX
-        return not self._retired and (fresh or bool(self._pending))
+        is_ours = self._identity.accepts(self._cluster_id)
+        return is_ours and not self._retired and (fresh or bool(self._pending))
 
     def retire(self) -> None:
         """Accept no more requests, and close once the pending ones are answered."""
@@ -246,6 +259,12 @@ class Connection:
                 self._channel.put(Ping(0))
 
     def _take(self, frame: Frame) -> None:
+        if isinstance(frame, Hello):
+            self._cluster_id = frame.cluster_id
+            self._identity.learn(frame.cluster_id)
+            return
+        if self._cluster_id:  # one of the two may have moved on since the request was sent
+            self._identity.check(self._cluster_id)
         if not isinstance(frame, (Result, Partial, Failure)):
             raise ProtocolError(f"the agent sent a {type(frame).__name__} instead of an answer")
         pending = self._pending.get(frame.id)  # absent: the caller gave up
@@ -349,15 +368,18 @@ class SocketConnections(Connections):
                     if self._trust is not None:
                         stream = await self._trust.dial(raw)
                     channel = Channel(stream, frame_bytes_max=ANSWER_BYTES_MAX)
-                    channel.put(self._hello)
+                    channel.put(evolve(self._hello, cluster_id=self.identity.id))
                     await channel.flush()
                     hello = _check_hello(await channel.receive(), self._hello)
                     check_names(stream, self._claims(address, hello))
                     check_role(stream, AGENT_ROLES)
+                    self.identity.check(hello.cluster_id)
         except FAULTS as error:
             why = "it does not answer" if isinstance(error, trio.TooSlowError) else error
             raise Unreachable(f"no agent was reached at {where}: {why}") from error
-        return Connection(channel, where)
+        if not self._hello.name:  # an agent learns its cluster by gossip, and also asks strangers
+            self.identity.learn(hello.cluster_id)
+        return Connection(channel, where, self.identity, hello.cluster_id)
 
     def _retire_unusable(self) -> None:
         for address in [address for address, one in self._open.items() if not one.usable]:
@@ -395,7 +417,7 @@ def _check_hello(frames: list[Frame], ours: Hello) -> Hello:
         case [Hello(_, cluster, _) as hello]:
             ours.agree(hello)
             if ours.cluster not in ("", cluster):
-                raise ProtocolError(
+                raise OtherCluster(
                     f"it belongs to cluster {cluster!r}, we belong to {ours.cluster!r}"
                 )
             return hello

@@ -11,7 +11,9 @@ longer needs the answer. The other end sends a `Result` or a `Failure` for each 
 The bodies are requests and their results as CBOR; see `catalog.rpc.codec`.
 
 A `Hello` offers a range of versions (`quorumkit.versions`): its number is oldest i32 · newest u32.
-Its body is the name. A later release may add a zero byte and further fields, which are ignored.
+Its body is the name, a zero byte, and the cluster ID (`catalog.rpc.identity`). A later release may
+add a zero byte and further fields, which are ignored. When the ID of the end that answers changes,
+that end repeats its `Hello` before the next result.
 """
 
 from __future__ import annotations
@@ -49,6 +51,8 @@ class Hello:
     """Empty: the caller accepts any cluster."""
     name: str
     """The name of the agent; empty: the caller is a client."""
+    cluster_id: str = ""
+    """Empty: the sender knows no cluster yet."""
 
     def agree(self, theirs: Hello) -> int:
         """Return the version to use with the other end; raise `ProtocolError` if there is none."""
@@ -139,7 +143,8 @@ def encode(frame: Frame) -> bytes:
             return _pack(PING, frame.id, "", b"")
         case Hello():
             oldest, newest = frame.versions
-            return _pack(HELLO, oldest << 32 | newest, frame.cluster, frame.name.encode())
+            body = f"{frame.name}\0{frame.cluster_id}".encode()
+            return _pack(HELLO, oldest << 32 | newest, frame.cluster, body)
         case _:
             assert_never(frame)
 
@@ -180,8 +185,8 @@ def _frame_of(kind: int, number: int, label: str, body: bytes, flags: int) -> Fr
     if kind == PING:
         return Ping(number)
     if kind == HELLO:
-        name, _, _additions = body.partition(b"\0")
-        return Hello(Versions(*divmod(number, 1 << 32)), label, name.decode())
+        name, cluster_id, *_additions = (body + b"\0").split(b"\0", 2)
+        return Hello(Versions(*divmod(number, 1 << 32)), label, name.decode(), cluster_id.decode())
     raise ProtocolError(f"there is no frame of kind {kind}")
 
 

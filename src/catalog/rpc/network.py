@@ -37,7 +37,7 @@ class Network(Protocol):
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
         """Open the gossip agent; the settings are those of `rumor.open_agent`."""
 
-    def open_links(self, cluster_id: str) -> Link:
+    def open_links(self) -> Link:
         """Return the links of the Raft server to the others of its cluster."""
 
     async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:

@@ -17,6 +17,7 @@ from functools import lru_cache, partial
 from typing import Any, Protocol
 
 import trio
+from attrs import evolve
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Busy, ProtocolError
@@ -36,6 +37,7 @@ from catalog.rpc.frames import (
     Ping,
     Result,
 )
+from catalog.rpc.identity import ClusterIdentity
 from catalog.rpc.request import CALLER_ADDRESS, Request, Streaming
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.rpc.workers import Workers
@@ -84,11 +86,13 @@ class Serving:
         cluster: str,
         name: str,
         datacenter: str = "",
+        identity: ClusterIdentity | None = None,
         trust: Trust | None = None,
         claims: Callable[[Hello], Sequence[str]] | None = None,
         per_host_max: int = PER_HOST_MAX,
     ) -> None:
         self._hello = Hello(VERSIONS, cluster, name)
+        self._identity = identity or ClusterIdentity()
         self._datacenter = datacenter
         self._trust = trust
         self._claims = claims
@@ -130,11 +134,14 @@ class Serving:
             keep_alive(stream)
             with trio.fail_after(GREETING_SECONDS_MAX):
                 channel, secure = await self._greet(stream)
+            greeting = Greeting(channel, self._hello, self._identity)
+            greeting.send()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
                 checked = partial(_answer_by_role, answer, secure)
                 Calls(
                     channel,
+                    greeting,
                     decoder,
                     checked,
                     nursery,
@@ -179,7 +186,6 @@ class Serving:
             channel.put(Failure(0, "bad-request", str(error)))
             await channel.flush()
             raise
-        channel.put(self._hello)
         return channel, stream
 
     def _check(self, hello: Hello, stream: Stream) -> None:
@@ -222,12 +228,29 @@ def _answer_by_role(
     return answer(request, no_forward=no_forward)
 
 
+class Greeting:
+    """Keeps a caller informed of this agent's cluster; the caller decides whether it may use it."""
+
+    def __init__(self, channel: Channel, hello: Hello, identity: ClusterIdentity) -> None:
+        self._channel = channel
+        self._hello = hello
+        self._identity = identity
+        self._told: str | None = None
+
+    def send(self) -> None:
+        """Send a `Hello`, unless the caller has the present one."""
+        if self._told != self._identity.id:
+            self._told = self._identity.id
+            self._channel.put(evolve(self._hello, cluster_id=self._told))
+
+
 class Calls:
     """The calls of one connection."""
 
     def __init__(
         self,
         channel: Channel,
+        greeting: Greeting,
         decoder: Decoder,
         answer: Dispatch,
         nursery: trio.Nursery,
@@ -236,6 +259,7 @@ class Calls:
         datacenter: str,
     ) -> None:
         self._channel = channel
+        self._greeting = greeting
         self._decoder = decoder
         self._answer_request = answer
         self._nursery = nursery
@@ -305,6 +329,7 @@ class Calls:
         if self._channel.full:
             await self._channel.room()  # limits the encoded answers that wait
         body = result.data if isinstance(result, Packed) else dumps(result, request.result_type)
+        self._greeting.send()
         self._channel.put(kind(number, body))
 
     def _admit(self, number: int, scope: trio.CancelScope, *, waits: bool) -> None:

@@ -23,7 +23,7 @@ from attrs import define, field
 import quorum
 import quorum.storage
 import rumor
-from catalog.cluster.bootstrap import BootstrapState, InitialVoter
+from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.data_directory import DataDirectory
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
@@ -191,8 +191,7 @@ class Cluster:
             autopilot=AutopilotConfig(interval=2.0),
         )
         config = self._configure(config)
-        voter = InitialVoter(name, self._random.randbytes(8).hex())
-        disk = _Disk(None, BootstrapState(voter, config.cluster))
+        disk = _Disk(None, BootstrapState(name, config.cluster))
         machine = self._machines[name] = _Machine(config, address, disk, self._features)
         return machine
 

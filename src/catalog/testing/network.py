@@ -27,8 +27,9 @@ from catalog.rpc.channel import FAULTS, Channel
 from catalog.rpc.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSIONS, Hello
+from catalog.rpc.identity import ClusterIdentity
 from catalog.rpc.request import Request
-from catalog.rpc.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch
+from catalog.rpc.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch, Greeting
 from quorum.net.memory import MemoryLink
 from quorumkit.addresses import Address, format_address
 from rumor.trio.memory import MemoryNetwork, MemoryPort
@@ -45,6 +46,8 @@ class Network:
         self.raft = _RaftNetwork(self, random)
         self.listening: dict[Address, trio.MemorySendChannel[trio.abc.Stream]] = {}
         """The nodes that accept connections."""
+        self.identities: dict[Address, ClusterIdentity] = {}
+        """The clusters that they would name in a handshake."""
         self._names: dict[Address, str] = {}
         self._cuts: set[tuple[str, str]] = set()
 
@@ -135,9 +138,14 @@ class _Connections(SocketConnections):
         await trio.sleep(DELAY_SECONDS if passes else DIAL_SECONDS_MAX)
         if not passes or address not in network.listening:
             raise Unreachable(f"no agent was reached at {where}")
+        theirs = network.identities[address].id
+        if not self.identity.accepts(theirs):
+            raise Unreachable(f"the agent at {where} belongs to another cluster")
         near, far = network.connect(source, target)
         network.listening[address].send_nowait(far)
-        return Connection(Channel(near, frame_bytes_max=ANSWER_BYTES_MAX), where)
+        return Connection(
+            Channel(near, frame_bytes_max=ANSWER_BYTES_MAX), where, self.identity, theirs
+        )
 
 
 class Transports:
@@ -164,7 +172,7 @@ class Transports:
         """False: a node of the model never loses its disk."""
         return False
 
-    def open_links(self, _cluster_id: str) -> quorum.net.Link:
+    def open_links(self) -> quorum.net.Link:
         """Return the links of the Raft server."""
         return self._network.raft.link(self._name)
 
@@ -173,6 +181,7 @@ class Transports:
         arrivals, streams = trio.open_memory_channel[trio.abc.Stream](float("inf"))
         serve = partial(self._serve, answer, Decoder(kinds))
         self._network.listening[self._address] = arrivals
+        self._network.identities[self._address] = self.connections.identity
         try:
             async with trio.open_nursery() as nursery:
                 async for stream in streams:
@@ -182,12 +191,19 @@ class Transports:
 
     async def _serve(self, answer: Dispatch, decoder: Decoder, stream: trio.abc.Stream) -> None:
         channel = Channel(stream, frame_bytes_max=CALL_BYTES_MAX)
+        greeting = Greeting(channel, Hello(VERSIONS, "", self._name), self.connections.identity)
         limit = trio.CapacityLimiter(WAITING_TOTAL_MAX)
         try:
             async with stream, trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
                 Calls(
-                    channel, decoder, answer, nursery, waiting=limit, datacenter=self._datacenter
+                    channel,
+                    greeting,
+                    decoder,
+                    answer,
+                    nursery,
+                    waiting=limit,
+                    datacenter=self._datacenter,
                 ).start()
         except* FAULTS:
             pass  # they only end this connection

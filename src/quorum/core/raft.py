@@ -419,6 +419,7 @@ class Raft:
             identity.note_cluster(state)
         if not state.caught_up:
             readiness.note_catching_up(state)
+        readiness.note_pace(state)
         state.announce()
         persist = self._persist()
         if state.mail or state.gate.held:

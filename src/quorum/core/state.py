@@ -233,6 +233,10 @@ class State:
     """True once the state machine has applied `catch_up_goal`."""
     catch_up_goal: Index = 0
     """The index that must be applied to count as caught up; 0 if unknown."""
+    pace_goal: Index = 0
+    """The cluster's commit index when the state machine last reached this goal."""
+    pace_began: float = float("-inf")
+    """The time at which that happened."""
 
     # The comparison of replicas (see `comparison`)
     comparison: Comparison = field(factory=Comparison)

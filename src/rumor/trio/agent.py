@@ -8,6 +8,7 @@ from types import MappingProxyType
 
 import trio
 
+from quorumkit.addresses import address_list
 from rumor.core.effects import (
     RecordChanged,
     Unreachable,
@@ -90,8 +91,7 @@ class Agent(Driver):
         :class:`~rumor.errors.AgentClosed` after :meth:`leave`.
         """
         self._check_open()
-        if isinstance(seeds, str):
-            raise ConfigError(f"seeds must be a list, such as [{seeds!r}]; no member was contacted")
+        seeds = address_list(seeds)
         checksums = self._seeds.add([check_seed(seed) for seed in seeds])
         number = next(self._numbers)
         call = self._begin(JoinRequested(number, checksums), number)
@@ -109,6 +109,14 @@ class Agent(Driver):
         contacts = tuple((address, name) for name, address in members.items())
         self._step(SeedResolved(number, 0, contacts))
         await self._wait(call, number)
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Ignore all members that have set another ID, even if all names and addresses fit.
+
+        This is for a cluster that gets a unique ID after its start. Members without an ID still
+        talk to all others, so that they can join and learn it.
+        """
+        self._datagrams.wire.set_cluster_id(cluster_id)
 
     async def leave(self) -> None:
         """Leave the cluster, and wait until some members know it, or for ``leave_timeout``.

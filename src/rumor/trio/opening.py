@@ -28,7 +28,7 @@ from rumor.trio.datagrams import DatagramTransport, sealer_of
 from rumor.trio.ports import WILDCARDS, OpenPort, Port, open_sockets
 from rumor.trio.snapshot_writer import SnapshotWriter, open_snapshot
 from rumor.trio.statistics import Traffic
-from rumor.wire.codec import Wire, encode, encode_meta, tags_of
+from rumor.wire.codec import MARK_BYTES, Wire, encode, encode_meta, tags_of
 from rumor.wire.fields import check_address, check_name
 from rumor.wire.sealing import OVERHEAD_BYTES
 
@@ -107,7 +107,7 @@ async def open_agent(
             random=chance,
             encode=encode,
             tags_of=tags_of,
-            overhead=0 if sealer is None else OVERHEAD_BYTES,
+            overhead=MARK_BYTES + (0 if sealer is None else OVERHEAD_BYTES),
             clock=before.clock,
             event_counts=before.counts.values(),
             has_cluster_name=cluster is not None and cluster_is_unique,

@@ -19,6 +19,9 @@ The *label* is a hash of the cluster's name and of the receiving member's name. 
 what was sent to the former owner of its address, or to another cluster. The label for any member,
 in which the member's name is empty, is accepted on streams only: it is used for seeds.
 
+A member that knows the ID of its cluster puts ``06`` and a hash of that ID (4) before the ``04``.
+Members with another ID ignore it, although all names are equal.
+
 With ``05`` in place of ``04``, the item is compressed (:mod:`rumor.wire.compression`). All members
 can read that, and those that are configured to compress write it.
 
@@ -69,6 +72,10 @@ OFFER: Final = bytes((0, *VERSIONS, 0))
 COMPRESSED: Final = 5
 """The byte before the label if the item is compressed; 2 begins a sealed datagram."""
 
+MARKED: Final = b"\x06"
+"""The byte before the hash of the cluster's ID."""
+MARK_BYTES: Final = 5
+
 LABEL_BYTES: Final = 4
 LABELS_MAX: Final = 65_536
 """Labels that are kept, so that they are not computed for each datagram."""
@@ -109,15 +116,21 @@ class Wire:
         self._mine = self._label(name)
         self._head = _VERSION + self._mine
         self._any_member = self._label("")
+        self._mark = b""
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Mark all that is written from now on with this ID, and refuse other marks."""
+        self._mark = MARKED + label(cluster_id, "")
 
     def pack(self, recipient: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
         """Write a datagram to a member; message and gossip items come from :func:`encode`."""
         count = _array_head(len(gossip)) if gossip else b"\x80"
         data = b"".join((_VERSION, self._label(recipient), b"\x82", message, count, *gossip))
-        return self._compressed(data) if self._compress else data
+        return self._mark + (self._compressed(data) if self._compress else data)
 
     def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
         """Read a datagram, or raise :class:`~rumor.errors.ProtocolError`."""
+        data = self._unmarked(data)
         if data.startswith(self._head) and (probe := read_probe(data, len(self._head))):
             return probe, ()
         message, items = as_list(self._open(data, (self._mine,), DATAGRAM_BYTES_MAX), 2)
@@ -126,7 +139,7 @@ class Wire:
     def pack_frame(self, item: Request | Reply, recipient: Name | None = None) -> bytes:
         """Write a frame, with its length, to one member or to any."""
         head = _VERSION + self._label(recipient or "")
-        body = OFFER + self._compressed(head + cbor2.dumps(encoded_fields(item)))
+        body = OFFER + self._mark + self._compressed(head + cbor2.dumps(encoded_fields(item)))
         return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
     def unpack_request(self, body: bytes) -> Request:
@@ -144,6 +157,13 @@ class Wire:
         packed = compress(data[head:]) if self._compress else None
         return data if packed is None else bytes((COMPRESSED,)) + data[1:head] + packed
 
+    def _unmarked(self, data: bytes) -> bytes:
+        if not data.startswith(MARKED):
+            return data
+        if not data.startswith(self._mark):
+            raise ForeignCluster("sent by a cluster with another ID")
+        return data[MARK_BYTES:]
+
     def _open_frame(self, body: bytes) -> Any:
         if len(body) < len(OFFER) or body[0] != 0:
             raise ProtocolError("the frame offers no versions: it may be of quorumkit 0.1")
@@ -156,7 +176,7 @@ class Wire:
             they="the other member",
             error=NoCommonVersion,
         )
-        data = body[len(OFFER) + additions :]
+        data = self._unmarked(body[len(OFFER) + additions :])
         return self._open(data, (self._mine, self._any_member), self._stream_bytes_max)
 
     def _open(self, data: bytes, labels: tuple[bytes, ...], bytes_max: int) -> Any:

@@ -16,7 +16,7 @@ from catalog.features.services.queries import Nodes
 from catalog.rpc.request import Consistency
 
 PATIENCE = 40.0
-RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
+RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 
 
 async def voters_of(agent: Agent) -> list[str]:

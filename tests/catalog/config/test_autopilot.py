@@ -11,9 +11,7 @@ from catalog.config.autopilot import AutopilotConfig
     "nonsense",
     [
         {"interval": 0},
-        {"contact_seconds_max": -1.0},
         {"stable_seconds": "10"},
-        {"trailing_entries_max": 2.5},
         {"voters_min": -1},
         {"remove_lost": "yes"},
     ],

@@ -24,7 +24,7 @@ from catalog.wan.requests import Datacenters
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.certificates import certificate_names
 
-RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
+RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
 ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catalog"
 

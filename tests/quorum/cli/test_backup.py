@@ -14,10 +14,10 @@ from benchmarks.cluster import free_ports
 from quorum import Members, MemoryStorage, backup
 from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.cli.app import main
-from quorum.core.extensions.lineage import succeeds
 from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
+from quorumkit.cluster_ids import succeeds
 
 QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
 ALONE = Members(voters=("n1",))

@@ -21,7 +21,7 @@ import quorum.storage
 import rumor
 from catalog import Feature, RunningNode
 from catalog.api import Catalog
-from catalog.cluster.bootstrap import BootstrapState, InitialVoter
+from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
@@ -79,11 +79,8 @@ class Lan:
     def bootstrap_state(self, name: str) -> BootstrapState:
         """Return an agent's stored bootstrap state; a client agent has none."""
         if name not in self.servers:
-            return BootstrapState(InitialVoter(name, ""), CLUSTER)
-        founders = {
-            one: InitialVoter(one, f"nonce-{id_of(one, self.datacenter)}") for one in self.servers
-        }
-        return BootstrapState(founders[name], CLUSTER, tuple(founders.values()), agreed=True)
+            return BootstrapState(name, CLUSTER)
+        return BootstrapState(name, CLUSTER, self.servers, agreed=True)
 
 
 class Watcher(Protocol):
@@ -173,7 +170,7 @@ class Sockets:
         """False: a sole founder starts at once."""
         return False
 
-    def open_links(self, _cluster_id: str) -> Link:
+    def open_links(self) -> Link:
         """See `Network.open_links`."""
         return Link(self._site.network, self._site)
 

@@ -89,18 +89,22 @@ async def test_the_configuration_of_autopilot_can_be_changed(web):
 
     assert (await web.put(f"{path}?cas=77", json={"CleanupDeadServers": False})).json() is False
     assert before == (await web.get(path)).json()
-    changed = {"cleanupdeadservers": False, "LastContactThreshold": "1s", "MinQuorum": 3}
+    changed = {"cleanupdeadservers": False, "ServerStabilizationTime": "1s", "MinQuorum": 3}
     assert (await web.put(f"{path}?cas=0", json=changed)).json() is True
     after = (await web.get(path)).json()
     assert (False, "1s", 3) == (
         after["CleanupDeadServers"],
-        after["LastContactThreshold"],
+        after["ServerStabilizationTime"],
         after["MinQuorum"],
     )
     assert after["ModifyIndex"] > 0
     assert (await web.put(path, json={})).json() is True
     assert (await web.get(path)).json()["CleanupDeadServers"] is True
-    for nonsense in ({"MaxTrailingLogs": -1}, {"RedundancyZoneTag": "zone"}):
+    for nonsense in (
+        {"MaxTrailingLogs": -1},
+        {"LastContactThreshold": "1s"},
+        {"RedundancyZoneTag": "zone"},
+    ):
         assert 400 == (await web.put(path, json=nonsense)).status_code
 
 

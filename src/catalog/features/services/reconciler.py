@@ -72,7 +72,7 @@ class Reconciler(Part):
     def _members(self) -> dict[str, MemberView]:
         members = {}
         for name, known in self._agents.known.items():
-            if self._agents.cluster.is_foreign(known):
+            if self._agents.is_foreign(known):
                 continue
             try:
                 members[name] = MemberView(node_of(known), known.health, known.address[1])

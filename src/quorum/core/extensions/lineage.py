@@ -15,36 +15,22 @@ appended a million entries a second on average.
 
 from __future__ import annotations
 
-import re
-
 from quorum.core.messages import ClusterId, Identity, Index, NodeId
 from quorum.errors import WrongCluster
+from quorumkit.cluster_ids import split_id
 
 FIRST_INDEX_MAX = (1 << 60) - 1
 """The highest index at which a recovered log can begin; it must fit into a cluster ID."""
 
-_RECOVERED = re.compile(r"(.*)-([0-9a-f]{1,15})")
-
 
 def recovered_id(old: ClusterId, first_index: Index) -> ClusterId:
     """Return the ID of the cluster that continues the data of `old` from this index on."""
-    return f"{_split(old)[0]}-{first_index:x}"
+    return f"{split_id(old)[0]}-{first_index:x}"
 
 
 def first_index_of(cluster_id: ClusterId) -> Index:
     """Return the index at which the log of a recovered cluster begins; 0 for any other cluster."""
-    return _split(cluster_id)[1]
-
-
-def succeeds(new: ClusterId, old: ClusterId) -> bool:
-    """Return whether `new` stems from the same bootstrap as `old`, and was recovered later."""
-    (new_origin, new_index), (old_origin, old_index) = _split(new), _split(old)
-    return new_origin == old_origin and new_index > old_index
-
-
-def _split(cluster_id: ClusterId) -> tuple[ClusterId, Index]:
-    match = _RECOVERED.fullmatch(cluster_id)
-    return (match[1], int(match[2], 16)) if match else (cluster_id, 0)
+    return split_id(cluster_id)[1]
 
 
 def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:

@@ -26,6 +26,17 @@ def note_catching_up(state: State) -> None:
     state.caught_up = 0 < state.catch_up_goal <= state.applied
 
 
+def note_pace(state: State) -> None:
+    """Begin the next round if the state machine has applied the goal of this one (thesis 4.2.1)."""
+    if state.applied >= state.pace_goal:
+        state.pace_goal, state.pace_began = max(state.commit, state.leader_commit), state.now
+
+
+def keeps_up(state: State) -> bool:
+    """Return whether the present round has taken less than an election timeout."""
+    return state.now - state.pace_began < state.config.election_timeout
+
+
 def fall_behind(state: State) -> None:
     """Mark the state as incomplete while a snapshot is being received."""
     state.caught_up, state.catch_up_goal = False, 0

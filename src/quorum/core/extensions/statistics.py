@@ -70,6 +70,8 @@ class Statistics:
     """The other voters whose states were last seen to differ from that of the majority."""
     awaits_comparison: bool = False
     """This server differed from the majority before its restart, and was not compared since."""
+    keeps_up: bool = False
+    """The state machine has applied all that was committed an election timeout or two ago."""
     promotes_learners: bool = False
     """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
 
@@ -100,6 +102,7 @@ def statistics_of(state: State) -> Statistics:
         version=log.version_at(state.commit),
         versions=tuple((name, peer.version) for name, peer in state.peers.items()),
         caught_up=state.caught_up,
+        keeps_up=readiness.keeps_up(state),
         removed=state.removed,
         silent=readiness.silent_voters(state),
         stalled=state.stalled,

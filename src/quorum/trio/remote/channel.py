@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import trio
 
-from quorum.core.extensions.lineage import succeeds
 from quorum.core.messages import ClusterId, Members
 from quorum.errors import (
     ClusterRecovered,
@@ -31,6 +30,7 @@ from quorum.trio.futures import Waiter
 from quorum.trio.remote import protocol
 from quorum.trio.retry import FinalError
 from quorumkit.addresses import parse_address
+from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
 

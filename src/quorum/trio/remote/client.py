@@ -39,6 +39,7 @@ from quorum.trio.remote.methods import check_query, describe
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims
+from quorumkit.addresses import address_list
 from quorumkit.nursery import shielded_tasks
 from quorumkit.system import require_trio
 
@@ -334,7 +335,7 @@ async def connect(
 
     """
     require_trio("quorum")
-    servers = servers.split(",") if isinstance(servers, str) else list(servers)
+    servers = list(address_list(servers))
     again = partial(connect, servers, state_type, tls=tls, timeout=timeout)
     async with shielded_tasks() as nursery:
         claims = Claims(nursery, timeout)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from quorum.core.extensions.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id, succeeds
+from quorum.core.extensions.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id
 from quorum.core.messages import ID_LENGTH_MAX
+from quorumkit.cluster_ids import succeeds
 
 ORIGINAL = "5d41402abc4b2a76"
 

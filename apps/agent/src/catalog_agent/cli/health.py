@@ -80,11 +80,11 @@ async def _check(via: Anywhere, request: Health, tolerance: int | None) -> tuple
 def problem_of(report: HealthReport, tolerance: int | None) -> str:
     """Return why no server should be stopped now; empty if there is no such reason."""
     servers = report.servers
-    unhealthy = ", ".join(one.name for one in servers if not one.healthy)
+    unhealthy = ", ".join(f"{one.name} ({one.problem})" for one in servers if not one.healthy)
     joining = [one.name for one in servers if not one.voter]
     if report.conflicting:
         names = ", ".join(report.conflicting)
-        return f"conflict: servers of another Raft cluster are here ({names}); let them leave"
+        return f"conflict: servers of another Raft cluster are here ({names}); stop them, and empty their data_dir"
     if report.failure_tolerance < 0:
         return f"no majority of the voters is healthy; unhealthy: {unhealthy}"
     if not any(one.leader for one in servers):

@@ -124,6 +124,7 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "coordinate/update": {"PUT": coordinate.update},
     # The servers.
     "status/leader": {"GET": status.leader},
+    "status/ready": {"GET": status.ready},
     "status/peers": {"GET": status.peers},
     "operator/raft/configuration": {"GET": operator.raft_configuration},
     "operator/raft/peer": {"DELETE": operator.remove_peer},

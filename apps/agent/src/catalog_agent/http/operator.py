@@ -28,7 +28,9 @@ from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read, write
 from catalog_agent.http.responses import Response
 
-SERF_STATUS: Final = {"alive": "alive", "differs": "alive", "lost": "failed", "left": "left"}
+SERF_STATUS: Final = {"alive": "alive", "lost": "failed", "left": "left"}
+CONTACT_SECONDS, TRAILING_LOGS = 0.2, 250
+"""Consul's default thresholds. They have no effect here, because Raft judges the health."""
 MESH_KINDS: Final = (
     "api-gateway",
     "connect-proxy",
@@ -115,8 +117,8 @@ async def rules(call: Call) -> Response:
     return call.json(
         {
             "CleanupDeadServers": found.config.remove_lost,
-            "LastContactThreshold": format_duration(found.config.contact_seconds_max),
-            "MaxTrailingLogs": found.config.trailing_entries_max,
+            "LastContactThreshold": format_duration(CONTACT_SECONDS),
+            "MaxTrailingLogs": TRAILING_LOGS,
             "MinQuorum": found.config.voters_min,
             "ServerStabilizationTime": format_duration(found.config.stable_seconds),
             "RedundancyZoneTag": "",
@@ -134,12 +136,17 @@ async def set_rules(call: Call) -> Response:
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
         if fields.text(name):
             raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
+    contact, trailing = fields.duration("LastContactThreshold"), fields.number("MaxTrailingLogs", 0)
+    if (contact or CONTACT_SECONDS, trailing or TRAILING_LOGS) != (CONTACT_SECONDS, TRAILING_LOGS):
+        raise HttpError(
+            400,
+            "LastContactThreshold and MaxTrailingLogs cannot be set: the health of a server "
+            "follows from Raft's election_timeout; nothing was changed",
+        )
     usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).config
     new = AutopilotConfig(
         interval=now.interval,
         remove_lost=fields.flag("CleanupDeadServers", usual.remove_lost),
-        contact_seconds_max=fields.duration("LastContactThreshold") or usual.contact_seconds_max,
-        trailing_entries_max=fields.number("MaxTrailingLogs", usual.trailing_entries_max),
         voters_min=fields.number("MinQuorum", usual.voters_min),
         stable_seconds=fields.duration("ServerStabilizationTime") or usual.stable_seconds,
     )

@@ -1,9 +1,10 @@
-"""The leader and the voters: `/v1/status/...`."""
+"""The leader, the voters, and this agent's readiness: `/v1/status/...`."""
 
 from __future__ import annotations
 
 from catalog import Consistency
 from catalog.cluster.operator import Peer, Peers
+from catalog.cluster.requests import Ready
 from catalog.errors import CatalogError, NoPath
 from catalog_agent.http.endpoint import Call
 from catalog_agent.http.responses import Response
@@ -17,6 +18,12 @@ async def leader(call: Call) -> Response:
 async def peers(call: Call) -> Response:
     """Return the addresses of the voters; a server that has just started may not know them all."""
     return call.json([peer.address for peer in await _peers(call) if peer.voter and peer.address])
+
+
+async def ready(call: Call) -> Response:
+    """Return status 200 if this agent is `Ready`, else 503 with the reason. Consul lacks this."""
+    why = await call.ask(Ready())
+    return call.json({"Ready": not why, "Why": why}, status=503 if why else 200)
 
 
 async def leader_address(call: Call) -> str:
