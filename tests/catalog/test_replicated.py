@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import re
-import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
@@ -23,7 +21,7 @@ import quorum.blocking
 import rumor
 from benchmarks.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
-from catalog.cluster.operator import Health, Peers
+from catalog.cluster.operator import Health, Peers, RemovePeer
 from catalog.cluster.requests import ChangeKeyring
 from catalog.config.autopilot import AutopilotConfig
 from quorum import health
@@ -127,6 +125,9 @@ async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tm
         servers.scopes["a"].cancel()
         await trio.sleep(0.2)
         if is_removed:
+            async with catalog.connect(servers.addresses["b"]) as operator:
+                await client.read(Counter.get)  # there is a new leader
+                await operator.ask(RemovePeer("a"))
             await eventually(lambda: has_voters("b", "c"))
 
     address = servers.addresses["a"]
@@ -172,7 +173,7 @@ async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, ca
 
 
 @pytest.mark.long
-async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):
+async def test_a_backup_is_restored_as_the_guide_says(tmp_path):
     """A client from before is told once, and goes on with the new cluster."""
     address, file = free_address(), tmp_path / "counter.backup"
 
@@ -185,13 +186,15 @@ async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):
             await client.do(Counter.add, 42)
             await client.backup(file)
             await client.do(Counter.add, 1)
-        async with serve(tmp_path / "new"):
-            pass
-        raft = tmp_path / "new" / "raft"
-        main(["inspect", str(raft)])
-        (cluster,) = re.findall(r"of cluster '(.*?)'", capsys.readouterr().out)
-        shutil.rmtree(raft)
-        line = ["restore", str(file), str(raft), "--name", "a", "--cluster", cluster]
+        line = [
+            "restore",
+            str(file),
+            str(tmp_path / "new/raft"),
+            "--name",
+            "a",
+            "--cluster",
+            "default",
+        ]
         assert 0 == await trio.to_thread.run_sync(main, ["backup", *line])
         async with serve(tmp_path / "new"):
             with pytest.raises(quorum.ClusterRecovered):

@@ -70,7 +70,7 @@ CLIENT = [
 ]
 
 CATALOG = [
-    frames.Hello(frames.VERSIONS, "blue", "s1"),
+    frames.Hello(frames.VERSIONS, "blue", "s1", "5d41402abc4b2a76"),
     frames.Call(1, "Get", True, dumps(Get("key")), accepts_partial=True),
     frames.Partial(1, b"part"),
     frames.Result(1, dumps(Reply(KeyValue("key", b"value"), 2), Get.RESULT)),

@@ -65,6 +65,11 @@ def test_a_server_that_is_not_ready_says_why(healthy, change, why):
     assert (False, why) == (readiness.ready, readiness.why)
 
 
+def test_a_busy_server_that_keeps_up_is_ready(healthy):
+    """Under full load any number of entries may be on their way."""
+    assert check(evolve(healthy, cluster_commit=50_000, keeps_up=True)).ready
+
+
 @pytest.mark.parametrize(("joining", "ready"), [((), True), (("ann",), False)])
 def test_a_learner_is_ready_unless_it_is_meant_to_vote(healthy, joining, ready):
     """A joining one is about to count for the majority."""

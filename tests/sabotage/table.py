@@ -10,6 +10,7 @@ from tests.sabotage import (
     confirmation,
     elections,
     embedding,
+    forming,
     kernel,
     membership,
     on_disk,
@@ -43,6 +44,7 @@ CHAPTERS = (
     access,
     balancer,
     kernel,
+    forming,
     api,
     simulators,
 )

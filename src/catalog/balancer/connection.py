@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from math import inf
@@ -18,8 +18,11 @@ import sniffio
 import trio
 
 import catalog
+from catalog.cluster.requests import Info
 from catalog.config import DEFAULT_AGENT
 from catalog.config.addresses import parse_address
+from catalog.rpc.identity import ClusterIdentity
+from quorumkit.addresses import address_list
 from quorumkit.backoff import pauses
 from quorumkit.errors import first_error
 from quorumkit.system import require_real_threads
@@ -38,10 +41,11 @@ _tasks: set[asyncio.Task[None]] = set()
 """The tasks of `EventLoop.start_soon`, to which asyncio has only weak references."""
 
 
-def _agent(address: str | None) -> str:
-    address = address or os.environ.get("CATALOG_AGENT") or DEFAULT_AGENT
-    parse_address(address)
-    return address
+def _agent(address: str | Iterable[str] | None) -> str:
+    addresses = address_list(address or os.environ.get("CATALOG_AGENT") or DEFAULT_AGENT)
+    for one in addresses:
+        parse_address(one)
+    return ",".join(addresses)
 
 
 def _trust(trust: catalog.Trust | None) -> catalog.Trust | None:
@@ -59,6 +63,8 @@ class AgentAccess:
 
     def __init__(self, address: str | None, trust: catalog.Trust | None, token: str | None) -> None:
         self.address, self.trust = _agent(address), _trust(trust)
+        self._identity = ClusterIdentity()
+        """Keeps all clients, one after the other, with the same cluster."""
         self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
         self.token = os.environ.get("CATALOG_TOKEN", "") if token is None else token
         if self._token_file:
@@ -83,6 +89,9 @@ class AgentAccess:
         async def connected() -> None:
             token = self._current_token()
             async with catalog.connect(self.address, trust=self.trust, token=token) as client:
+                cluster_id = (await client.ask(Info())).epoch or ""
+                self._identity.check(cluster_id)
+                self._identity.learn(cluster_id)
                 await work(client)
 
         async def run(scope: trio.CancelScope) -> None:

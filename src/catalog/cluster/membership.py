@@ -180,7 +180,9 @@ class Membership:
             uptime=self.unique_name.uptime,
         )
         if server is None:
-            return evolve(info, epoch=self._home.state.cluster_id or None)
+            return evolve(
+                info, epoch=self._home.state.cluster_id or self.agents.identity.id or None
+            )
         statistics = server.statistics()
         return evolve(
             info,

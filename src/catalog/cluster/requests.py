@@ -78,7 +78,7 @@ class AgentInfo:
     cluster: str
     version: str
     epoch: str | None = None
-    """The ID of the cluster whose data the server has."""
+    """The ID of the agent's cluster, also for a client agent; for a server that of its data."""
     role: str | None = None
     term: int | None = None
     leader: str | None = None

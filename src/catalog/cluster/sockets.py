@@ -13,7 +13,6 @@ from attrs import define
 import quorum
 import rumor
 from catalog.cluster.bootstrap_task import CALL_SECONDS
-from catalog.cluster.raft_tls import ServersOnly
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
@@ -101,6 +100,8 @@ class SocketNetwork:
 
     def open_links(self) -> quorum.TcpLinks:
         """See `Network.open_links`."""
+        from catalog.cluster.raft_tls import ServersOnly  # noqa: PLC0415 - only servers load Raft
+
         config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
         listener.ready.set()
         tls = None

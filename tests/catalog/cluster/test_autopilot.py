@@ -11,7 +11,6 @@ from catalog.cluster.autopilot import (
     GossipStatus,
     HealthTracker,
     ServerState,
-    ServerStats,
     decide,
     without,
 )
@@ -23,11 +22,10 @@ RULES = AutopilotConfig()
 WELL = ServerState(GossipStatus.ALIVE, healthy=True, stable=100.0)
 YOUNG = ServerState(GossipStatus.ALIVE, healthy=True, stable=9.9)
 ILL = ServerState(GossipStatus.ALIVE)
-LOST = ServerState(GossipStatus.LOST)
-REPLACED = ServerState(GossipStatus.LOST, replaced=True)
+SILENT = ServerState(GossipStatus.ALIVE, silent=True)
+LOST = ServerState(GossipStatus.LOST, silent=True)
 LEFT = ServerState(GossipStatus.LEFT)
 UNKNOWN = ServerState(GossipStatus.UNKNOWN)
-VITAL = ServerStats(GossipStatus.ALIVE, 0.1, 10)
 
 
 def members(voters, learners=""):
@@ -35,9 +33,9 @@ def members(voters, learners=""):
     return Members(voters=list(voters), learners=list(learners))
 
 
-def decided(before, seen, *, rules=RULES, size=3):
+def decided(before, seen, *, rules=RULES):
     """Return the voters and learners that the leader `a` decides on, if anything changes."""
-    decision = decide(before, seen, rules, leader="a", size=size)
+    decision = decide(before, seen, rules, leader="a")
     if decision is None:
         return None
     after, why = decision
@@ -65,26 +63,23 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         ("abc", "", {"a": WELL, "b": LEFT, "c": LOST}, None),
         ("abc", "", {**THREE, "a": LEFT}, None),
         ("abc", "d", {**THREE, "d": LEFT}, ("abc", "")),
-        # Servers that are lost: not below the number that bootstrapped the cluster.
+        # Voters that are lost: only in exchange for a new one.
         ("abc", "", {**THREE, "c": LOST}, None),
+        ("abcd", "", {**THREE, "c": LOST, "d": WELL}, None),
+        ("abcde", "", {**FIVE, "d": LOST, "e": LOST}, None),
         ("abc", "d", {**THREE, "c": LOST, "d": YOUNG}, None),
-        ("abc", "d", {**THREE, "c": LOST, "d": WELL}, ("abcd", "")),
-        ("abcd", "", {**THREE, "c": LOST, "d": WELL}, ("abd", "")),
-        ("abcd", "", {**THREE, "c": UNKNOWN, "d": WELL}, None),
-        ("abcd", "", {**THREE, "c": ILL, "d": WELL}, None),
-        ("abc", "", {**THREE, "c": REPLACED}, ("ab", "")),
-        ("abc", "", {"a": WELL, "b": REPLACED, "c": REPLACED}, None),
-        ("ab", "", {"a": WELL, "b": REPLACED}, None),
+        ("abc", "d", {**THREE, "c": LOST, "d": WELL}, ("abd", "")),
+        ("abc", "d", {**THREE, "c": SILENT, "d": WELL}, ("abd", "")),
+        ("abc", "d", {**THREE, "c": ILL, "d": WELL}, ("abcd", "")),
+        ("abcde", "f", {**FIVE, "d": SILENT, "e": LOST, "f": WELL}, ("abcdf", "")),
         ("abc", "d", {**THREE, "d": LOST}, ("abc", "")),
-        ("abc", "d", {**THREE, "d": REPLACED}, None),
+        ("abc", "d", {**THREE, "d": UNKNOWN}, ("abc", "")),
         # Not while too few of the rest are healthy.
-        ("abcde", "", {**FIVE, "d": LOST, "e": LOST}, ("abce", "")),
-        ("abcde", "", {**FIVE, "c": LOST, "d": LOST, "e": LOST}, None),
-        ("abcde", "", {**FIVE, "b": ILL, "d": LOST, "e": LOST}, None),
+        ("abcde", "f", {**FIVE, "b": ILL, "c": ILL, "d": ILL, "e": LOST, "f": WELL}, None),
     ],
 )
 def test_one_change_at_a_time_each_of_them_safe(voters, learners, seen, after):
-    """The leader is a; three servers bootstrapped the cluster."""
+    """The leader is a."""
     assert after == decided(members(voters, learners), seen)
 
 
@@ -92,16 +87,15 @@ def test_nothing_is_decided_while_a_change_is_under_way():
     """A joint configuration ends by itself."""
     joint = evolve(members("ab"), outgoing=list("abc"))
 
-    assert decide(joint, {**THREE, "d": YOUNG}, RULES, leader="a", size=3) is None
+    assert decide(joint, {**THREE, "d": YOUNG}, RULES, leader="a") is None
 
 
 def test_removal_of_failed_servers_can_be_disabled_and_limited():
     """Servers that leave are removed in any case."""
     four = {**THREE, "c": LOST, "d": WELL}
 
-    assert decided(members("abcd"), four, rules=AutopilotConfig(remove_lost=False)) is None
-    assert decided(members("abcd"), four, rules=AutopilotConfig(voters_min=4)) is None
-    assert decided(members("abcd"), four, size=1) == ("abd", "")
+    for rules in (AutopilotConfig(remove_lost=False), AutopilotConfig(voters_min=4)):
+        assert ("abcd", "") == decided(members("abc", "d"), four, rules=rules)
     assert decided(members("abcd"), {**four, "c": LEFT}, rules=AutopilotConfig(remove_lost=False))
 
 
@@ -120,9 +114,10 @@ def test_voters_are_bounded():
     seen = {**dict.fromkeys(names, WELL), "z": WELL}
 
     assert decided(members(names, "z"), seen) is None
+    assert ("abcdefghz", "") == decided(members(names, "z"), {**seen, "i": LOST})
 
 
-SEEN = st.sampled_from([WELL, YOUNG, ILL, LOST, REPLACED, LEFT, UNKNOWN])
+SEEN = st.sampled_from([WELL, YOUNG, ILL, LOST, SILENT, LEFT, UNKNOWN])
 
 
 @given(st.dictionaries(st.sampled_from("bcdefg"), SEEN), st.data())
@@ -133,10 +128,13 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
     learners = data.draw(st.sets(st.sampled_from("bcdefg"))) - voters
     now = Members(voters=list(voters), learners=list(learners))
     changes = 0
-    while (decision := decide(now, seen, RULES, leader="a", size=3)) is not None:
+    while (decision := decide(now, seen, RULES, leader="a")) is not None:
         after, _ = decision
         gone = set(now.voters) - set(after.voters)
-        assert len(gone) + len(set(after.voters) - set(now.voters)) <= 1
+        new = set(after.voters) - set(now.voters)
+        assert len(gone) <= 1
+        assert len(new) <= 1
+        assert new or all(seen[one] is LEFT for one in gone)
         assert "a" in after.voters
         if gone:
             assert 2 * sum(seen[one].healthy for one in after.voters) > len(after.voters)
@@ -145,37 +143,17 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
     event(f"{changes} changes")
 
 
-@pytest.mark.parametrize(
-    ("vital", "healthy"),
-    [
-        (VITAL, True),
-        (evolve(VITAL, contact=0.3), False),
-        (evolve(VITAL, contact=None), False),
-        (evolve(VITAL, trailing=251), False),
-        (evolve(VITAL, trailing=None), False),
-        (evolve(VITAL, status=GossipStatus.LOST), False),
-        (evolve(VITAL, status=GossipStatus.LEFT), False),
-    ],
-)
-def test_healthy_is_alive_in_contact_and_up_to_date(vital, healthy):
-    """A server is healthy only if all three conditions hold."""
-    record = HealthTracker()
-    record.note({"b": vital}, RULES, now=1.0)
-
-    assert healthy == record.healthy("b")
-
-
 def test_stability_is_counted_from_the_last_break():
     """One unhealthy measurement restarts it, and unmeasured servers are forgotten."""
     record = HealthTracker()
-    record.note({"b": VITAL}, RULES, now=1.0)
-    record.note({"b": VITAL}, RULES, now=5.0)
+    record.note({"b": True}, now=1.0)
+    record.note({"b": True}, now=5.0)
     assert 6.0 == record.stable("b", now=7.0)
-    record.note({"b": evolve(VITAL, contact=None)}, RULES, now=7.0)
+    record.note({"b": False}, now=7.0)
     assert (0.0, 7.0) == (record.stable("b", now=8.0), record.since("b"))
-    record.note({"b": VITAL}, RULES, now=9.0)
+    record.note({"b": True}, now=9.0)
     assert 1.0 == record.stable("b", now=10.0)
-    record.note({}, RULES, now=11.0)
+    record.note({}, now=11.0)
     assert record.since("b") is None
 
 

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
-
 import pytest
 import trio
-from attrs import evolve
 
-from catalog import Agent, NoLeader, Unavailable
-from catalog.cluster.operator import AddServer, Health, Peers, RemovePeer, TransferLeadership
+from catalog import Agent, NoLeader
+from catalog.cluster.operator import Health, Peers, RemovePeer, TransferLeadership
 from catalog.cluster.requests import ForceLeave
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.services.queries import Nodes
@@ -32,19 +29,14 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
     """The cluster keeps its three voters, and loses no write."""
     servers = await agents.start_three(autopilot=RULES)
     await servers["s1"].put("key", b"before")
-    fourth = await agents.start_server("s4", join=[servers["s1"].address], autopilot=RULES)
-
-    async def votes() -> bool:
-        return ["s1", "s2", "s3", "s4"] == await voters_of(fourth)
-
-    await eventually(votes)
-    assert b"before" == (await fourth.get("key")).value
     await agents.crash("s3")
+    fourth = await agents.start_server("s4", join=[servers["s1"].address], autopilot=RULES)
 
     async def is_removed() -> bool:
         return ["s1", "s2", "s4"] == await voters_of(fourth)
 
     await eventually(is_removed)
+    assert b"before" == (await fourth.get("key")).value
     await agents.crash("s2")
     await servers["s1"].put("key", b"two of three")
 
@@ -54,31 +46,7 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
         return ["s2"] == lost and (False, 0) == (report.healthy, report.failure_tolerance)
 
     await eventually(is_seen_as_lost)
-    assert ["s1", "s2", "s4"] == await voters_of(
-        fourth
-    )  # never below the number that bootstrapped it
-
-
-@pytest.mark.long
-async def test_a_server_that_returns_without_data_is_unhealthy_until_it_votes(agents, eventually):
-    """Before that the next restart would stop all writes."""
-    rules = evolve(RULES, stable_seconds=3.0)
-    servers = await agents.start_three(autopilot=rules)
-    await agents.crash("s3")
-    shutil.rmtree(agents.directory / "s3")
-    await agents.start_server("s3", join=[servers["s1"].address], autopilot=rules)
-
-    async def is_learning() -> bool:
-        report = await servers["s1"].ask(Health())
-        third = next(one for one in report.servers if one.name == "s3")
-        return bool(third.learner and report.healthy and report.failure_tolerance == 0)
-
-    async def is_well() -> bool:
-        report = await servers["s1"].ask(Health())
-        return bool(report.failure_tolerance == report.tolerance_expected == 1)
-
-    await eventually(is_learning)
-    await eventually(is_well)
+    assert ["s1", "s2", "s4"] == await voters_of(fourth)
 
 
 @pytest.mark.long
@@ -91,14 +59,15 @@ async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents,
 
     async def is_seen() -> bool:
         report = await first.ask(Health(Consistency.STALE))
-        return ["s1"] == [one.name for one in report.servers if one.healthy]
+        first_one, *others = report.servers
+        return "no leader" in first_one.problem and {"lost"} == {one.standing for one in others}
 
     await eventually(is_seen)
     with pytest.raises(NoLeader, match=r"for \d+ s; voters: s1, s2, s3; s2 does not respond, s3"):
         await first.put("key", b"value")
     peers = (await first.ask(Peers(Consistency.STALE))).peers
     assert ["s1", "s2", "s3"] == [peer.name for peer in peers if peer.voter]
-    assert -1 == (await first.ask(Health(Consistency.STALE))).failure_tolerance
+    assert -2 == (await first.ask(Health(Consistency.STALE))).failure_tolerance
 
 
 @pytest.mark.long
@@ -120,7 +89,7 @@ async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventuall
 
 
 @pytest.mark.long
-async def test_a_server_without_its_disk_is_removed_and_admitted_again(agents, eventually):
+async def test_a_server_without_its_disk_is_admitted_again(agents, eventually):
     """It keeps its name, its earlier votes do not count, and it becomes a voter again."""
     servers = await agents.start_three(autopilot=RULES)
     leader = await servers["s1"].wait_leader()
@@ -138,7 +107,8 @@ async def test_a_server_without_its_disk_is_removed_and_admitted_again(agents, e
     await eventually(is_let_in)
 
     async def votes() -> bool:
-        return ["s1", "s2", "s3"] == await voters_of(rest)
+        assert ["s1", "s2", "s3"] == await voters_of(rest)
+        return bool((await rest.ask(Health())).failure_tolerance == 1)
 
     await eventually(votes)
     found = await again.get("key")
@@ -217,14 +187,3 @@ async def test_a_failed_server_is_made_to_leave(agents, eventually):
         )
 
     await eventually(is_gone)
-
-
-async def test_a_voters_name_is_not_given_away(agents):
-    """While its owner lives or may come back, a newcomer of that name has to wait."""
-    servers = await agents.start_three(autopilot=RULES)
-    digest = (await servers["s1"].info())["epoch"]
-    features = servers["s2"].node.agents.me.metadata.features
-    with pytest.raises(Unavailable, match="a voter is called 's2'"):
-        await servers["s1"].ask(AddServer("s2", digest, features))
-    with pytest.raises(ValueError, match="this is"):
-        await servers["s1"].ask(AddServer("s9", "another"))

@@ -7,9 +7,8 @@ from attrs import evolve
 from hypothesis import event, given
 from hypothesis import strategies as st
 
-from catalog.cluster.bootstrap import BootstrapState, InitialVoter, advance
+from catalog.cluster.bootstrap import BootstrapState, advance
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.cluster.operator import Admission
 from catalog.cluster.requests import MemberHealth, Role
 
 
@@ -19,17 +18,17 @@ def known(state: BootstrapState, expect: int = 3, **features: int) -> KnownAgent
         Role.SERVER,
         "dc1",
         expect=expect,
-        nonce=state.me.nonce,
+        cluster_id=state.cluster_id,
         digest=state.digest,
         agreed=state.agreed,
         features=features,
     )
-    return KnownAgent(state.me.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
+    return KnownAgent(state.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
 
 
 def fresh(*names: str) -> list[BootstrapState]:
     """Servers with empty directories."""
-    return [BootstrapState(InitialVoter(name, f"nonce-{name}"), "c") for name in names]
+    return [BootstrapState(name, "c") for name in names]
 
 
 def test_three_servers_bootstrap_in_two_rounds():
@@ -43,7 +42,7 @@ def test_three_servers_bootstrap_in_two_rounds():
     agreed = [advance(one, 3, seen) for one in locked]
 
     assert [(True, None)] * 3 == [(one.agreed, waits) for one, waits in agreed]
-    assert 1 == len({one.cluster_id for one, _ in agreed})
+    assert 1 == len({one.digest for one, _ in agreed})
 
 
 def test_a_single_server_bootstraps_at_once():
@@ -64,8 +63,8 @@ def test_a_sole_founder_that_expects_a_call_joins_the_cluster_that_it_finds():
     assert not state.agreed
     assert advance(state, 1, [known(state, 1), known(other, 1)])[0].agreed
 
-    living, _ = advance(other, 1, [known(other, 1)])
-    state, waits = advance(state, 1, [known(state, 1), known(living, 1)])
+    living = evolve(other, agreed=True, cluster_id="1d")
+    state, waits = advance(state, 1, [known(state, 1), known(living, 1)], cluster_id="1d")
     assert waits is not None
     assert (alone, ("b",)) == (state, waits.servers)
 
@@ -86,10 +85,6 @@ def test_the_bootstrap_waits_for_missing_servers():
     [
         ([known(one) for one in fresh("b", "c", "d")], "stop 1 of them, or expect 4 on all"),
         ([known(one, 5) for one in fresh("b", "c")], "b expects 5"),
-        (
-            [known(evolve(one, voters=[one.me], agreed=True)) for one in fresh("b", "c")],
-            "sees servers of two clusters (b, c)",
-        ),
     ],
 )
 def test_a_misconfiguration_is_reported_as_a_problem(others, says):
@@ -106,29 +101,28 @@ def test_a_misconfiguration_is_reported_as_a_problem(others, says):
 
 def test_an_existing_cluster_is_joined():
     """This holds for any `bootstrap_expect`, and even if that cluster is down."""
-    a, b, c, d = fresh("a", "b", "c", "d")
-    voters = [a.me, b.me, c.me]
-    one = known(evolve(a, voters=voters, agreed=True))
-    down = evolve(known(evolve(b, voters=voters, agreed=True)), health=MemberHealth.FAILED)
+    a, b, d = fresh("a", "b", "d")
+    one = known(evolve(a, agreed=True, cluster_id="1d-5"))
+    down = evolve(known(evolve(b, agreed=True, cluster_id="1d-5")), health=MemberHealth.FAILED)
+    old = known(evolve(b, name="old", agreed=True, cluster_id="1d"))
 
     for expect in (0, 1, 3):
-        state, waits = advance(d, expect, [known(d, expect), one, down])
+        state, waits = advance(d, expect, [known(d, expect), one, down, old], cluster_id="1d-5")
         assert d == state
         assert waits is not None
         assert (False, ("a",)) == (waits.problem, waits.servers)
-        state, waits = advance(d, expect, [known(d, expect), down])
+        state, waits = advance(d, expect, [known(d, expect), down, old], cluster_id="1d-5")
         assert d == state
         assert waits is not None
         assert (True, ()) == (waits.problem, waits.servers)
 
 
-def test_an_admitted_server_takes_part():
-    """It keeps the cluster's digest permanently."""
-    (d,) = fresh("d")
-    member = evolve(d, admission=Admission("d1ge57", 3), agreed=True)
+def test_no_set_is_locked_while_another_one_starts_a_cluster():
+    """That cluster has no ID yet."""
+    a, b, c = fresh("a", "b", "c")
+    starting = evolve(c, voters=("c", "d", "e"), agreed=True)
 
-    assert (member, None) == advance(member, 0, [])
-    assert ("c/d1ge57", 3) == (member.cluster_id, member.size)
+    assert a == advance(a, 3, [known(a), known(b), known(starting)])[0]
 
 
 def test_a_server_that_only_joins_is_not_counted():
@@ -140,7 +134,7 @@ def test_a_server_that_only_joins_is_not_counted():
     assert waits is not None
     assert "waits for a cluster to join" in waits.text
     locked, _ = advance(b, 1, [known(a, 0), known(b, 1)])
-    assert (b.me,) == locked.voters
+    assert ("b",) == locked.voters
 
 
 def test_a_lock_is_for_ever():
@@ -168,20 +162,25 @@ def test_one_witness_is_enough():
     assert waits is None
 
 
-def test_a_new_disk_is_another_server():
-    """The same name with another nonce gives another digest, which confirms nothing."""
+def test_a_founder_that_returns_empty_confirms_the_same_set():
+    """Raft tells its disks apart."""
     servers = fresh("a", "b", "c")
-    seen = [known(one) for one in servers]
-    a, b, c = (advance(one, 3, seen)[0] for one in servers)
-    reborn = evolve(
-        c, me=InitialVoter("c", "another"), voters=[a.me, b.me, InitialVoter("c", "another")]
-    )
+    a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
 
-    state, waits = advance(a, 3, [known(a), known(b), known(reborn)])
+    assert advance(servers[2], 3, [known(a), known(b), known(servers[2])])[0].agreed
 
-    assert reborn.cluster_id != a.cluster_id
-    assert not state.agreed
-    assert waits is not None
+
+@pytest.mark.parametrize(("failed", "agreed"), [("", False), ("c", True), ("bc", False)])
+def test_only_a_majority_does_without_a_failed_founder(failed, agreed):
+    """A founder that is alive is awaited: it may have locked another set."""
+    servers = fresh("a", "b", "c")
+    a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
+    seen = [
+        evolve(one, health=MemberHealth.FAILED) if one.name in failed else one
+        for one in map(known, (a, b, servers[2]))
+    ]
+
+    assert agreed == advance(a, 3, seen)[0].agreed
 
 
 @pytest.mark.long
@@ -189,7 +188,7 @@ def test_a_new_disk_is_another_server():
 def test_no_two_agreed_sets_share_a_server(data):
     """No order of gossip and restarts puts a server into two clusters."""
     names = "abcd"
-    servers = {one.me.name: one for one in fresh(*names)}
+    servers = {one.name: one for one in fresh(*names)}
     told = {name: known(one) for name, one in servers.items()}
     for _ in range(data.draw(st.integers(0, 60))):
         # The first set is the likeliest, so that something is bootstrapped now and then.
@@ -208,7 +207,7 @@ def test_no_two_agreed_sets_share_a_server(data):
         for other in agreed - {voters}:
             assert not set(voters) & set(other)
         for voter in voters:
-            assert voters == servers[voter.name].voters
+            assert voters == servers[voter].voters
 
 
 def test_a_server_that_lacks_a_feature_is_not_counted():
@@ -222,5 +221,5 @@ def test_a_server_that_lacks_a_feature_is_not_counted():
         assert "c lacks the feature 'gpus'" in waits.text
 
     seen.append(known(d, kv=1, gpus=1))
-    assert (a.me, b.me, d.me) == advance(a, 3, seen)[0].voters
+    assert ("a", "b", "d") == advance(a, 3, seen)[0].voters
     assert c == advance(c, 3, seen)[0]

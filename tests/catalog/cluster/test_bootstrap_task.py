@@ -8,16 +8,23 @@ from typing import Any
 import pytest
 import trio
 
+from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.bootstrap_task import CALL_SECONDS, call_founders
+from catalog.cluster.data_directory import DataDirectory
 
 
 @pytest.mark.parametrize(
-    ("alive", "agreed", "is_called"),
-    [(False, True, True), (True, False, True), (True, True, False)],
-    ids=["failed", "back with an empty disk", "in the cluster"],
+    ("alive", "agreed", "silent", "is_called"),
+    [
+        (False, True, (), True),
+        (True, False, (), True),
+        (True, True, ("a",), True),
+        (True, True, (), False),
+    ],
+    ids=["failed", "back with an empty disk", "silent", "in the cluster"],
 )
 async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
-    autojump_clock, alive, agreed, is_called
+    autojump_clock, alive, agreed, silent, is_called
 ):
     """A wiped server refutes its failure when one datagram arrives, which names no other member."""
     calls = []
@@ -31,7 +38,9 @@ async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
     agents: Any = SimpleNamespace(
         known={"a": founder}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
     )
+    agents.servers = {"a": founder.address} if alive else {}
+    server: Any = SimpleNamespace(statistics=lambda: SimpleNamespace(silent=silent))
     with trio.move_on_after(1.5 * CALL_SECONDS):
-        await call_founders(gossip, agents)
+        await call_founders(gossip, agents, DataDirectory(None, BootstrapState("b", "c")), server)
 
     assert ([{"a": ("a", 1)}] * 2 if is_called else []) == calls

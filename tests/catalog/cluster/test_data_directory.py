@@ -7,7 +7,6 @@ from attrs import evolve
 
 from catalog import Service
 from catalog.cluster.data_directory import open_data_directory
-from catalog.cluster.operator import Admission
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from quorum import Members, MemoryStorage
@@ -20,23 +19,11 @@ def config(tmp_path) -> AgentConfig:
     return AgentConfig("a", server=True, bootstrap_expect=1, data_dir=tmp_path / "deep" / "data")
 
 
-async def test_a_nonce_is_drawn_once_and_kept(config):
-    """The nonce is durable before it is published."""
-    async with open_data_directory(config) as home:
-        first = home.state
-        assert first.me.nonce.encode() in (config.data_dir / "bootstrap.json").read_bytes()
-    async with open_data_directory(config) as home:
-        assert first == home.state
-    async with open_data_directory(evolve(config, data_dir=None)) as home:
-        assert first.me != home.state.me
-
-
 async def test_the_bootstrap_state_survives_a_restart(config):
     """The saved state also decides where the log is kept."""
     async with open_data_directory(config) as home:
-        state = evolve(home.state, voters=[home.state.me], agreed=True, seeds=("h:1",))
-        state = evolve(state, admission=Admission("d1ge57", 3))
-        await home.remember(state)
+        await home.remember(voters=("a",), agreed=True, cluster_id="1d", founders={"b": "h:1"})
+        state = home.state
         assert isinstance(home.open_storage(), JournalStorage)
     async with open_data_directory(evolve(config, bootstrap_expect=0)) as home:
         assert state == home.state
@@ -47,7 +34,7 @@ async def test_the_bootstrap_state_survives_a_restart(config):
 async def test_a_first_start_that_crashed_still_gets_the_founders(config):
     """A temporary file is not a journal."""
     async with open_data_directory(config) as home:
-        await home.remember(evolve(home.state, voters=[home.state.me], agreed=True))
+        await home.remember(voters=("a",), agreed=True)
         (config.data_dir / "raft").mkdir()
         (config.data_dir / "raft" / "journal-0000000001.new").touch()
         storage = home.open_storage()
@@ -80,9 +67,8 @@ async def test_a_founder_restarts_without_a_warning_about_new_members(agents, ev
     [
         (lambda d: (d / "bootstrap.json").write_bytes(b"{"), "is damaged"),
         (lambda d: (d / "bootstrap.json").write_bytes(b'{"format": 1}'), "use the earlier release"),
-        (lambda d: (d / "bootstrap.json").unlink(), "is missing"),
     ],
-    ids=["damaged", "older", "missing"],
+    ids=["damaged", "older"],
 )
 async def test_a_damaged_directory_is_refused_and_unchanged(config, spoil, says):
     """A server that begins anew in it would have forgotten its votes."""

@@ -15,8 +15,8 @@ from catalog.features.services.values import Node
     "metadata",
     [
         AgentMetadata(Role.CLIENT, "dc1"),
-        AgentMetadata(Role.CLIENT, "dc1", {"role": "db", "+": ""}),
-        AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "nonce", "digest", True),
+        AgentMetadata(Role.CLIENT, "dc1", {"role": "db", "+": ""}, cluster_id="5d41402abc4b2a76"),
+        AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "5d41402abc4b2a76", "digest", True),
         AgentMetadata(Role.SERVER, "dc1", features={"kv": 1, "services": 12}),
     ],
 )

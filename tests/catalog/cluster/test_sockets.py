@@ -22,7 +22,7 @@ async def test_no_call_is_expected_without_a_disk_or_a_fixed_port(tmp_path, has_
 
 
 async def test_a_raft_connection_is_a_call_also_after_the_first_wait(tmp_path, eventually):
-    """Gossip may need longer to find the caller."""
+    """Gossip may need longer to find the caller. A stranger's call delays only for a time."""
     raft = quorum.Config(election_timeout=0.1, heartbeat=0.02)
     config = AgentConfig(
         "a", server=True, bootstrap_expect=1, bind=free_address(), data_dir=tmp_path, raft=raft
@@ -36,3 +36,5 @@ async def test_a_raft_connection_is_a_call_also_after_the_first_wait(tmp_path, e
         async with await trio.open_tcp_stream(*network.address) as stream:
             await stream.send_all(MAGIC)
             await eventually(lambda: expects_call(True))
+            await eventually(lambda: expects_call(False))
+            assert network.listener.held

@@ -273,5 +273,5 @@ async def test_the_copy_of_a_client_agent_ends_and_the_original_stays(agents, is
     with pytest.raises(StartError, match=first.address):
         async with agents.open("c1", **settings):
             pass
-    await first.node._membership.unique_name.check(starting=False)
+    await first.node._membership.unique_name.check()
     assert 1 == len((await first.lookup("web")).instances)

@@ -8,7 +8,6 @@ import pytest
 
 from catalog.cluster.operator import (
     AddServer,
-    Admission,
     GetAutopilotConfig,
     Health,
     HealthReport,
@@ -35,6 +34,7 @@ from catalog.cluster.requests import (
     MemberHealth,
     Members,
     Metrics,
+    Ready,
     Reload,
     Role,
 )
@@ -178,7 +178,8 @@ EXAMPLES = [
     (Reload(), ("log_level is debug",)),
     (Metrics(), "# HELP"),
     (ChangeKeyring(KeyAction.USE, bytes(32), True), KeysReport(3, {"a": 3}, {"a": 2}, ("n",))),
-    (AddServer("s", "digest"), Admission("digest", 3)),
+    (AddServer("s", {"kv": 1}), None),
+    (Ready(), "its vote does not count yet"),
     (Peers(STALE), PeersReport(7, (Peer("s", "h:1", True, False),))),
     (RemovePeer("s"), 8),
     (TransferLeadership("s"), "s"),

@@ -51,7 +51,7 @@ def dispatcher() -> Dispatcher:
         (Info(datacenter="a"), "agent"),
         (Get("k"), "servers"),
         (Get("k", datacenter="a"), "servers"),
-        (AddServer("s9", ""), "servers"),
+        (AddServer("s9"), "servers"),
     ],
 )
 async def test_a_request_goes_where_its_declaration_says(dispatcher, request_, answerer):
@@ -67,7 +67,7 @@ def test_any_server_of_a_data_centre_can_answer_these(request_):
 
 @pytest.mark.parametrize(
     "request_",
-    [Register(Service("web")), Heartbeat("web"), Leave(), Metrics(), AddServer("s9", "")],
+    [Register(Service("web")), Heartbeat("web"), Leave(), Metrics(), AddServer("s9")],
 )
 def test_requests_about_one_agent_are_not_forwarded(request_):
     """A server cannot join another data centre's Raft cluster either."""

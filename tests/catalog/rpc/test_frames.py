@@ -32,7 +32,9 @@ from tests.catalog.stores import SCHEMA
 NUMBERS = st.integers(-(2**63), 2**63 - 1)
 VERSIONS = st.builds(Versions, st.integers(0, 1000), st.integers(0, 1000))
 FRAMES = st.one_of(
-    st.builds(Hello, VERSIONS, st.text(), st.text().filter(str.isprintable)),
+    st.builds(
+        Hello, VERSIONS, st.text(), st.text().filter(str.isprintable), st.text("0123456789abcdef-")
+    ),
     st.builds(Call, NUMBERS, st.text(), st.booleans(), st.binary(), st.booleans()),
     st.builds(Partial, NUMBERS, st.binary()),
     st.builds(Ping, NUMBERS),

@@ -16,6 +16,7 @@ from catalog.rpc.connections import Connection, open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.forward import Forwarder
 from catalog.rpc.frames import MAGIC, VERSIONS, Call, FrameReader, Hello, Ping, Result, encode
+from catalog.rpc.identity import ClusterIdentity
 from catalog.store.query import Reply
 
 LARGE = bytes(600_000)
@@ -25,7 +26,7 @@ LARGE = bytes(600_000)
 async def pair(nursery):
     """A connection, and its other end that no task serves."""
     ours, theirs = trio.testing.lockstep_stream_pair()
-    connection = Connection(Channel(ours, frame_bytes_max=10_000_000), "a:1")
+    connection = Connection(Channel(ours, frame_bytes_max=10_000_000), "a:1", ClusterIdentity(), "")
     nursery.start_soon(connection.run)
     return connection, theirs
 

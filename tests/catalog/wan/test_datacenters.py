@@ -206,11 +206,11 @@ async def test_unreachable_data_centres_delay_nothing(agents, unused_address):
 async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     """Joining another data centre by its LAN address gives an explanatory error."""
     one, two = pair
-    says = "belongs to data centre 'a', this one to 'b': .* join by retry_join_wan"
+    says = "belongs to data centre 'a', this one to 'b'.* join by retry_join_wan"
     with pytest.raises(StartError, match=says):
         async with agents.open("c1", datacenter="b", join=[one.address], retry_join=30.0):
             pass
-    with pytest.raises(Unavailable, match=says):
+    with pytest.raises(Unavailable, match="cluster with ID .* join by retry_join_wan"):
         await two.ask(JoinGossip((one.address,)))
 
     assert ["s2"] == [member.name for member in await two.members()]

@@ -256,7 +256,7 @@ async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, mo
 
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
 async def test_without_a_majority_all_report_and_go_on(autojump_clock, names):
-    """Nothing shows which state is right."""
+    """Nothing shows which state is right, so none of them is ready."""
     async with running(names=names) as (cluster, _, _):
         for number, name in enumerate(names):
             cluster.machines[name].total = number if len(names) % 2 else number % 2
@@ -264,7 +264,7 @@ async def test_without_a_majority_all_report_and_go_on(autojump_clock, names):
 
         for name in names:
             readiness = check(cluster.servers[name].statistics())
-            assert readiness.ready
+            assert not readiness.ready
             assert "differs" in readiness.difference
             await cluster.replicas[name].do(Ledger.add)
 

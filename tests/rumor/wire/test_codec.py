@@ -331,6 +331,19 @@ def test_datagrams_and_frames_to_another_member_or_cluster_are_refused(other: Wi
         other.unpack_request(WIRE.pack_frame(Push(()), "me")[LENGTH_BYTES:])
 
 
+def test_members_with_different_cluster_ids_ignore_each_other():
+    """A member without an ID reads all others, and is read by them."""
+    ours, same, other, new = (Wire("", "a") for _ in range(4))
+    for wire, cluster_id in ((ours, "1d"), (same, "1d"), (other, "2e")):
+        wire.set_cluster_id(cluster_id)
+    message = encode(Gossip())
+
+    for sender, receiver in ((ours, same), (ours, new), (new, ours)):
+        assert (Gossip(), ()) == receiver.unpack(sender.pack("a", message))
+    with pytest.raises(ForeignCluster):
+        other.unpack(ours.pack("a", message))
+
+
 def test_a_frame_can_be_sent_to_any_member_of_a_cluster() -> None:
     """It is used for seeds; a datagram cannot."""
     you, other = Wire("c", "you"), Wire("d", "me")

@@ -29,6 +29,7 @@ from catalog.cluster.requests import (
     Leave,
     Members,
     Metrics,
+    Ready,
     Reload,
 )
 from catalog.cluster.settings import SetAutopilotConfig
@@ -185,7 +186,7 @@ STEPS: dict[str, list[Any]] = {
 }  # fmt: skip
 
 REQUESTS: dict[str, list[Request[Any]]] = {
-    OPEN: [Info(), Peers(), Datacenters(), AddServer("s9", "other"), Bootstrap()],
+    OPEN: [Info(), Peers(), Datacenters(), AddServer("s9"), Ready(), Bootstrap()],
     "": [
         Members(), Lookup("sv-a"), Lookup("sv-ab", max_age=60), Services(), Nodes(),
         GossipServices(),

@@ -287,6 +287,8 @@ def _advice(unknown: str, names: set[str]) -> str:
 
 def _check_type(setting: Attribute[Any], value: object, where: str) -> None:
     kinds, description = TYPES.get(str(setting.type).removesuffix(" | None"), ((), ""))
+    if setting.name in ("join", "retry_join_wan"):  # lists of addresses may be texts with commas
+        kinds = (*kinds, str)
     if kinds and type(value) not in kinds:
         hint = " (seconds); addresses belong in join" if setting.name == "retry_join" else ""
         raise ConfigError(f"{where}: {setting.name} must be {description}{hint}")

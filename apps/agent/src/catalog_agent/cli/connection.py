@@ -22,7 +22,7 @@ import catalog
 from catalog.cluster.requests import Info
 from catalog.config import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
-from catalog_agent.cli.parameters import Address
+from catalog_agent.cli.parameters import Addresses
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
@@ -43,8 +43,8 @@ class Local:
     """The flags of a command that concerns one agent.
 
     Args:
-        agent: The agent's address. Default: $CATALOG_AGENT, else that in its configuration file,
-            else 127.0.0.1:8300.
+        agent: The agent's address, or several with commas. Default: $CATALOG_AGENT, else that in
+            its configuration file, else 127.0.0.1:8300.
         config: Take the address and the TLS files from this configuration file of an agent.
             Default: $CATALOG_CONFIG, else the one in /etc/catalog.
         tls_ca: The TLS authority, as PEM. Default: $CATALOG_TLS_CA.
@@ -56,7 +56,7 @@ class Local:
 
     """
 
-    agent: Address | None = None
+    agent: Addresses | None = None
     config: Path | None = None
     tls_ca: Path | None = None
     tls_cert: Path | None = None

@@ -12,7 +12,7 @@ from cyclopts import Parameter, Token
 import catalog
 from catalog.config import UNIX
 from catalog_agent.exit_status import USAGE, Failure
-from quorumkit.addresses import is_srv_name, parse_address
+from quorumkit.addresses import address_list, is_srv_name, parse_address
 
 
 def _one(parse: Callable[[str], object], metavar: str) -> Parameter:
@@ -35,6 +35,15 @@ def _address(text: str) -> str:
     except ValueError as error:
         raise ValueError(f"an address must be host:port: {error}") from None
     return text
+
+
+def _addresses(text: str) -> str:
+    return ",".join(map(_address, address_list(text) or [text]))
+
+
+def _seeds(_: type, tokens: Sequence[Token]) -> tuple[str, ...]:
+    texts = [text for token in tokens for text in address_list(token.value) or [token.value]]
+    return tuple(text if is_srv_name(text) else _address(text) for text in texts)
 
 
 def _pair(text: str) -> str:
@@ -81,9 +90,9 @@ AddressOrSocket: TypeAlias = Annotated[
     str, _one(lambda text: text if text.startswith(UNIX) else _address(text), "HOST:PORT")
 ]
 Addresses: TypeAlias = Annotated[tuple[str, ...], _many(_address, "HOST:PORT")]
-Seeds: TypeAlias = Annotated[
-    tuple[str, ...], _many(lambda text: text if is_srv_name(text) else _address(text), "HOST:PORT")
-]
+Addresses: TypeAlias = Annotated[str, _one(_addresses, "HOST:PORT")]
+"""One address, or several with commas."""
+Seeds: TypeAlias = Annotated[tuple[str, ...], Parameter(converter=_seeds, metavar="HOST:PORT")]
 Pairs: TypeAlias = Annotated[tuple[str, ...], _many(_pair, "KEY=VALUE")]
 Names: TypeAlias = Annotated[tuple[str, ...], _many(str, "NAME")]
 Input: TypeAlias = Annotated[str, Parameter(allow_leading_hyphen=True, validator=_check_no_flag)]

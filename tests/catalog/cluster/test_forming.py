@@ -1,0 +1,199 @@
+"""A cluster on a platform that replaces servers: one bootstrap, and one judgement of readiness."""
+
+from __future__ import annotations
+
+import shutil
+from itertools import count
+
+import pytest
+import trio
+from attrs import evolve, frozen
+
+import quorum
+from catalog import Command, Feature, Table
+from catalog.operator import ForceLeave, Health, Peers, Ready
+from catalog.testing import open_cluster
+
+DRAWN = count()
+
+
+@frozen
+class Ticket:
+    """A row."""
+
+    id: str
+
+
+TICKETS = Table("tickets", Ticket, "id")
+
+
+@frozen
+class Touch(Command[None]):
+    """Changes nothing."""
+
+    def apply(self, db):
+        """Do nothing."""
+
+
+@frozen
+class Issue(Command[None]):
+    """Is not deterministic."""
+
+    def apply(self, db):
+        """Store another row on each server."""
+        db[TICKETS].put(Ticket(str(next(DRAWN))))
+
+
+FEATURE = Feature("tickets", [TICKETS], [Touch, Issue])
+
+
+async def voters_of(node) -> list[str]:
+    """Return the names of the voters."""
+    return [peer.name for peer in (await node.ask(Peers())).peers if peer.voter]
+
+
+async def test_new_servers_found_no_cluster_while_the_old_ones_are_down(autojump_clock):
+    """They meet only client agents, which tell them of no failed member."""
+    seeds: list[str] = []
+
+    def configure(config):
+        is_new = config.name in ("s4", "s5", "s6")
+        return evolve(config, bootstrap_expect=3, join=seeds) if is_new else config
+
+    async with open_cluster(FEATURE, clients=2, configure=configure) as cluster:
+        seeds.append(cluster.nodes["c1"].address)
+        await trio.sleep(5)
+        for name in ("s1", "s2", "s3"):
+            await cluster.crash(name)
+        await trio.sleep(20)
+        for name in ("s4", "s5", "s6"):
+            await cluster.start(name)
+        await trio.sleep(10)
+
+        assert [] == cluster.servers
+        assert "waits for the servers of this cluster" in await cluster.nodes["s4"].ask(Ready())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["s2", "s4"])
+async def test_a_first_start_survives_a_server_that_returns_empty(agents, eventually, name):
+    """The others have chosen it while it was down. It returns under its name, or another one."""
+    settings = {"bootstrap_expect": 3}
+    first = await agents.start_server("s1", **settings)
+    await agents.start_server("s2", join=[first.address], **settings)
+    await agents.crash("s2")
+    shutil.rmtree(agents.directory / "s2")
+    await agents.start_server("s3", join=[first.address], **settings)
+    again = await agents.start_server(name, join=[first.address], **settings)
+
+    async def is_well() -> bool:
+        return not await again.ask(Ready())
+
+    await eventually(is_well)
+    assert sorted(["s1", "s3", name]) == await voters_of(first)
+
+
+async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_clock):
+    """It began with one server. Two voters never count as safe to stop one."""
+    async with open_cluster(FEATURE, servers=1, clients=0) as cluster:
+        first = cluster.nodes["s1"]
+        await cluster.start("s2")
+        await cluster.start("s3")
+        await trio.sleep(20)
+        await cluster.crash("s3")
+        await trio.sleep(20)
+        assert ["s1", "s2", "s3"] == await voters_of(first)
+        assert not (await first.ask(Health())).healthy
+
+        await cluster.start("s4")
+        await trio.sleep(20)
+        assert ["s1", "s2", "s4"] == await voters_of(first)
+
+        await cluster.crash("s4")
+        await trio.sleep(20)
+        await first.ask(ForceLeave("s4"))
+        await trio.sleep(5)
+        report = await first.ask(Health())
+        assert (0, 1) == (report.failure_tolerance, report.tolerance_expected)
+
+
+async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_clock):
+    """The number of its founders does not matter."""
+    async with open_cluster(FEATURE, servers=5, clients=0) as cluster:
+        for name in ("s4", "s5"):
+            await cluster.nodes[name].leave()
+        await trio.sleep(5)
+        report = await cluster.nodes["s1"].ask(Health())
+
+        assert (True, 1, 1) == (report.healthy, report.failure_tolerance, report.tolerance_expected)
+
+
+async def test_a_new_server_is_ready_only_when_it_votes(autojump_clock):
+    """It answers reads long before that."""
+    async with open_cluster(FEATURE, clients=0) as cluster:
+        node = await cluster.start("s4")
+        await trio.sleep(5)
+        assert "s4" not in await voters_of(node)
+        assert "its vote does not count yet" == await node.ask(Ready())
+        await trio.sleep(15)
+
+        assert "s4" in await voters_of(node)
+        assert "" == await node.ask(Ready())
+
+
+@pytest.mark.long
+async def test_the_next_server_can_stop_once_a_wiped_one_is_ready(agents, eventually):
+    """A disruption budget relies on this."""
+    servers = await agents.start_three()
+    await servers["s1"].put("key", b"value")
+    await agents.crash("s3")
+    shutil.rmtree(agents.directory / "s3")
+    again = await agents.start_server("s3", join=[servers["s1"].address])
+
+    async def is_ready() -> bool:
+        return not await again.ask(Ready())
+
+    await eventually(is_ready)
+    await agents.crash("s2")
+
+    assert b"value" == (await again.get("key")).value
+
+
+@pytest.mark.parametrize("raft", [quorum.Config.lan(), quorum.Config.wan()], ids=["lan", "wan"])
+async def test_busy_and_idle_servers_are_healthy(autojump_clock, raft):
+    """Neither entries on their way nor rare heartbeats count against a server."""
+
+    async def write(node):
+        while True:
+            await node.do(Touch())
+
+    def configure(config):
+        return evolve(config, raft=raft)
+
+    async with open_cluster(FEATURE, clients=0, configure=configure) as cluster:
+        await trio.sleep(3)
+        leader = await cluster.leader()
+        for _ in range(10):
+            await trio.sleep(0.13)
+            assert (await leader.ask(Health())).healthy
+        async with trio.open_nursery() as nursery:
+            for _ in range(400):
+                nursery.start_soon(write, leader)
+            for _ in range(5):
+                await trio.sleep(0.0031)
+                assert (await leader.ask(Health())).healthy
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+async def test_servers_that_all_differ_are_not_healthy(agents, eventually):
+    """No state has a majority, so none of them is outvoted."""
+    agents.features = [FEATURE]
+    first = (await agents.start_three())["s1"]
+    await first.do(Issue())
+
+    async def all_differ() -> bool:
+        report = await first.ask(Health())
+        return not report.healthy and all("differ" in one.problem for one in report.servers)
+
+    await eventually(all_differ)

@@ -1,0 +1,162 @@
+"""Agents and clients stay with their cluster, whoever gets its servers' names and addresses."""
+
+from __future__ import annotations
+
+import shutil
+from typing import Any
+
+import pytest
+import trio
+
+import catalog
+from benchmarks.cluster import free_ports
+from catalog import Unavailable
+from catalog.config.autopilot import AutopilotConfig
+from catalog.operator import Health, JoinGossip, Ready
+from catalog.rpc.identity import ClusterIdentity
+from quorum.cli.app import main
+
+QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
+SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs", "then"),
+    [
+        ("", "1d", "1d"),
+        ("1d", "", "1d"),
+        ("1d", "2e", "1d"),
+        ("1d", "2e-5", "1d"),
+        ("1d", "1d-5", "1d-5"),
+        ("1d-5", "1d-10", "1d-10"),
+        ("1d-5", "1d", "1d-5"),
+    ],
+)
+def test_an_identity_moves_on_only_to_a_successor(ours, theirs, then):
+    """Requests go only to agents of the cluster that results."""
+    identity = ClusterIdentity(ours)
+    assert (theirs == then) == identity.accepts(theirs)
+    identity.learn(theirs)
+    assert then == identity.id
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, is_early):
+    """All names are equal. An early client connects before its cluster has an ID."""
+    first = await agents.start("s1", server=True, bootstrap_expect=2)
+    if not is_early:
+        await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
+        await first.wait_leader()
+    async with catalog.connect(first.address, hold=0.5) as client:
+        if is_early:
+            await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
+        await client.put("key", b"ours")
+        await agents.crash("s2")
+        await agents.crash("s1")
+        other = await agents.start("s1", bind=first.address, **SOLE)
+        await other.wait_leader()
+
+        with pytest.raises(Unavailable):
+            await client.put("key", b"ours")
+    assert await other.get("key") is None
+
+
+async def test_two_clusters_cannot_be_joined(agents):
+    """The error names both IDs."""
+    one, two = [await agents.start(name, **SOLE) for name in ("s1", "s2")]
+    await one.put("owner", b"s1")
+    await two.put("owner", b"s2")
+
+    with pytest.raises(Unavailable, match="belongs to the cluster with ID"):
+        await one.ask(JoinGossip((two.address,)))
+    assert (1, 1) == (len(await one.members()), len(await two.members()))
+
+
+async def test_another_cluster_at_a_remembered_address_disturbs_neither_side(
+    agents, eventually, tmp_path
+):
+    """A client agent restarts, and its seed has the old name, but belongs to another cluster."""
+    server = await agents.start("s1", **SOLE)
+    await server.put("key", b"old")
+    client = await agents.start("c", join=[server.address], data_dir=tmp_path)
+
+    async def is_saved() -> bool:
+        return (tmp_path / "members.json").exists()
+
+    await eventually(is_saved)
+    await agents.crash("c")
+    await agents.crash("s1")
+    other = await agents.start("s1", bind=server.address, **SOLE)
+    await other.put("key", b"other")
+    client = await agents.start("c", join=[server.address], data_dir=tmp_path, hold=0.2)
+
+    with pytest.raises(Unavailable):
+        await client.get("key")
+    assert (1, 1) == (len(await client.members()), len(await other.members()))
+
+
+@pytest.mark.long
+async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eventually):
+    """They are a majority of the old cluster. They pass requests on, and health names them."""
+    servers = await agents.start_three()
+    await servers["s3"].put("key", b"before")
+    for name in servers:
+        await agents.crash(name)
+    line = ["recover", str(agents.directory / "s3/raft"), "--members", "s3", "--yes"]
+    assert 0 == await trio.to_thread.run_sync(main, line)
+    survivor = await agents.start_server("s3")
+    await survivor.put("key", b"after")
+    old = [await agents.start_server(name, join=[survivor.address]) for name in ("s1", "s2")]
+
+    async def are_reported() -> bool:
+        return bool((await survivor.ask(Health())).conflicting == ("s1", "s2"))
+
+    await eventually(are_reported)
+    for server in old:
+
+        async def has_stopped(server=server) -> bool:
+            return "was recovered" in await server.ask(Ready())
+
+        await eventually(has_stopped)
+        assert b"after" == (await server.get("key")).value
+    agent = await agents.start("c1", join=[old[0].address])
+    assert ["s3"] == list(agent.node.agents.servers)
+
+
+@pytest.mark.long
+async def test_a_wiped_first_server_rejoins_after_all_others_have_restarted(agents, eventually):
+    """It knows no address, and gossip has forgotten it."""
+    addresses = {f"s{n}": f"127.0.0.1:{port}" for n, port in enumerate(free_ports(3), 1)}
+    first = await agents.start_server(
+        "s1", bind=addresses["s1"], bootstrap_expect=1, autopilot=QUICK
+    )
+    await first.put("key", b"value")
+    for name in ("s2", "s3"):
+        await agents.start_server(name, bind=addresses[name], join=[first.address])
+
+    async def all_vote() -> bool:
+        return bool((await first.ask(Health())).failure_tolerance == 1)
+
+    await eventually(all_vote)
+    for name in addresses:
+        await agents.crash(name)
+    shutil.rmtree(agents.directory / "s1")
+    for name in ("s2", "s3"):
+        await agents.start_server(name, bind=addresses[name])
+    first = await agents.start_server("s1", bind=addresses["s1"], bootstrap_expect=1)
+
+    await first.wait_leader()
+    assert b"value" == (await first.get("key")).value
+
+
+@pytest.mark.parametrize("form", [list, ", ".join])
+async def test_a_client_takes_the_first_of_several_addresses_that_answers(
+    agents, unused_address, form
+):
+    """`join` takes the same two forms."""
+    server = await agents.start("s1", **SOLE)
+    addresses = form([unused_address, server.address])
+    await agents.start("c", join=addresses)
+
+    async with catalog.connect(addresses) as client:
+        assert "s1" == (await client.info())["name"]

@@ -1,0 +1,53 @@
+"""Broken rules of self-forming clusters: one identity, one bootstrap, one readiness."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from catalog.cluster import autopilot, bootstrap_task
+from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.bootstrap import advance
+from catalog.rpc.identity import ClusterIdentity
+from rumor.wire.codec import Wire
+from tests.sabotage.rows import Named, broken
+
+IDENTITY = "tests/catalog/cluster/test_identity.py::"
+FORMING = "tests/catalog/cluster/test_forming.py::"
+FOLLOWS = IDENTITY + "test_a_client_does_not_follow_an_address_into_another_cluster"
+
+
+@broken(Named(FOLLOWS))
+def any_cluster_answers(patch):
+    """A client uses whichever cluster has the address."""
+    patch.setattr(ClusterIdentity, "accepts", lambda *_: True)
+
+
+@broken(Named(IDENTITY + "test_two_clusters_cannot_be_joined"))
+def gossip_without_a_cluster_id(patch):
+    """The gossip pools of two clusters merge."""
+    patch.setattr(Wire, "set_cluster_id", lambda *_: None)
+
+
+@broken(Named(FORMING + "test_new_servers_found_no_cluster_while_the_old_ones_are_down"))
+def founded_despite_a_cluster_id(patch):
+    """Empty servers ignore the cluster that other agents have told them of."""
+    patch.setattr(bootstrap_task, "advance", lambda *given, **_: advance(*given))
+
+
+@broken(Named(FORMING + "test_a_grown_cluster_keeps_its_voters_until_one_is_replaced"))
+def lost_voter_removed(patch):
+    """The autopilot removes a lost voter as if it had left."""
+    remove = autopilot._remove_departed
+
+    def remove_silent(members, states, leader):
+        left = autopilot.GossipStatus.LEFT
+        states = {n: evolve(one, status=left) if one.silent else one for n, one in states.items()}
+        return remove(members, states, leader)
+
+    patch.setattr(autopilot, "_remove_departed", remove_silent)
+
+
+@broken(Named(FORMING + "test_a_new_server_is_ready_only_when_it_votes"))
+def ready_without_a_vote(patch):
+    """A learner of the autopilot counts as one that is not meant to vote."""
+    patch.setattr(Autopilot, "_amend", lambda _autopilot, statistics: statistics)
