@@ -210,7 +210,7 @@ async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     with pytest.raises(StartError, match=says):
         async with agents.open("c1", datacenter="b", join=[one.address], retry_join=30.0):
             pass
-    with pytest.raises(Unavailable, match="cluster with ID .* join by retry_join_wan"):
+    with pytest.raises(Unavailable, match=r"cluster with ID .* join by retry_join_wan"):
         await two.ask(JoinGossip((one.address,)))
 
     assert ["s2"] == [member.name for member in await two.members()]
