@@ -7,6 +7,7 @@ closed at its end. Settings are refused, except in `Database.prepare_connection`
 from __future__ import annotations
 
 import sqlite3
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -67,7 +68,7 @@ class Cursor(sqlite3.Cursor):
         return self
 
 
-class Connection(sqlite3.Connection):
+class Connection(sqlite3.Connection, ABC):
     """The common part of `Reader` and `quorum.sqlite.writer.Writer`."""
 
     _cursor_class: type[Cursor] = Cursor
@@ -168,15 +169,15 @@ class Connection(sqlite3.Connection):
             return sqlite3.SQLITE_DENY
         return sqlite3.SQLITE_OK
 
+    @abstractmethod
     def _refusal_of(
         self, action: int, first: str | None, second: str | None, schema: str | None
     ) -> str:
         """Return the reason why a statement must not do this, if there is one."""
-        raise NotImplementedError
 
+    @abstractmethod
     def _must_stop(self) -> bool:
         """Count `PROGRESS_STEPS` steps, and return whether the statement is to be interrupted."""
-        raise NotImplementedError
 
 
 def _only_when_prepared(name: str) -> Callable[..., Any]:
