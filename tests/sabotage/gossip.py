@@ -433,7 +433,7 @@ def delivered_events_reported(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Series, "give_up", sabotaged)
 
 
-@broken(Chaos("Loss|Once"))
+@broken(Chaos("Loss|Once|Delivery"))
 def series_survives_restart(patch: pytest.MonkeyPatch) -> None:
     """A new process numbers its events like the former one, so they count as duplicates."""
     patch.setattr(swim, "crc32", lambda _: 0)

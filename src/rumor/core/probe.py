@@ -143,10 +143,6 @@ def on_ping_request(state: State, source: Address, request: PingRequest) -> None
 
 def on_ack(state: State, ack: Ack) -> None:
     """End the probe that an ack belongs to, or relay it."""
-    suspicion = state.suspicions.get(ack.source)
-    if suspicion is not None and ack.source in state.awareness.silent:
-        suspicion.has_answered = True
-        state.schedule.set((Due.SUSPICION, ack.source), suspicion.deadline)
     state.awareness.note_alive(ack.source)
     self_check.disprove(state, Fault.DATAGRAMS)
     probe = state.probe

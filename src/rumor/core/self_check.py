@@ -55,7 +55,9 @@ def note_sign(state: State, fault: Fault, sign: Name | int, *, needed: int = SIG
 
 def disprove(state: State, fault: Fault) -> None:
     """Forget the signs of a fault, and notify the user if it was the last one."""
-    if state.signs and state.signs.pop(fault, None) and fault in state.faults:
+    if fault in state.signs:
+        del state.signs[fault]
+    if fault in state.faults:
         del state.faults[fault]
         if not state.faults:
             state.effects.append(Reachable(state.members.myself))

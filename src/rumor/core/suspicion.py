@@ -55,9 +55,6 @@ class Suspicion:
     """The accusers, in order; the first opened the suspicion and is not a confirmation."""
     is_extended: bool = False
     """True if the timeout was restarted after an isolation of this member."""
-    has_answered: bool = False
-    """True if an ack of the suspect has arrived late. It refutes nothing, but it shows that the
-    accusers may be slow themselves, so their confirmations do not count."""
 
     def confirm(self, accuser: Name) -> bool:
         """Count an accuser; return true if this shortens the timeout."""
@@ -73,5 +70,5 @@ class Suspicion:
     @property
     def deadline(self) -> float:
         """The time at which the suspect is declared dead."""
-        confirmations = 0 if self.has_answered else max(0, len(self.accusers) - 1)
+        confirmations = max(0, len(self.accusers) - 1)
         return self.started + timeout(confirmations, self.expected, self.shortest, self.longest)

@@ -386,17 +386,3 @@ def test_a_new_process_is_not_accused_for_a_ping_to_its_predecessor() -> None:
     bench.hear(evolve(alive("a", 1), run_id=7))
 
     assert [] == only(Suspected, bench.run(start + 1.1))
-
-
-@pytest.mark.parametrize(("has_answered", "seconds"), [(False, 4.0), (True, 24.0)])
-def test_confirmations_do_not_count_after_a_late_ack(has_answered: bool, seconds: float) -> None:
-    """The suspect was alive after the ping, so its accusers may all be slow."""
-    bench = Bench(*"abcdefgh", config=CALM)
-    ping = until_ping(bench)
-    bench.run(bench.now + 1.01)
-    if has_answered:
-        bench.hear(message=Ack(ping.sequence, ping.target))
-    bench.hear(*(Suspect(ping.target, 0, accuser) for accuser in "xyz"))
-    suspicion = bench.swim._state.suspicions[ping.target]
-
-    assert suspicion.deadline - suspicion.started == pytest.approx(seconds)

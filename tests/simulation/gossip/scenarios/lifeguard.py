@@ -10,9 +10,8 @@ the paper's agents where ours do more: updates wait for the next round of gossip
 probes, members carry as much metadata, and exchanges are as rare. Each draw of C, D and I is run in
 every arm with the same blocked members, so that arms are compared on equal terms.
 
-What we add to the papers (:mod:`rumor.core.isolation`) is switched off. Two differences remain:
-only the silence of living members counts against local health (:mod:`rumor.core.awareness`), and
-confirmations do not count after a late ack of the suspect.
+What we add to the papers (:mod:`rumor.core.isolation`) is switched off. One difference remains:
+only the silence of living members counts against local health (:mod:`rumor.core.awareness`).
 
 The paper runs the whole grid of C x D x I ten times, 4,320 runs of each arm. Here a seed is a
 balanced part of the grid, 18 cells by a fixed pattern (:func:`cells`): each C twice, with a short
