@@ -14,7 +14,7 @@ from uuid import UUID
 from fastapi import FastAPI, Response
 from pydantic import BaseModel
 
-from quorum import Unavailable, aio, command
+from quorum import ProposalError, aio, command
 from quorum.sqlite import Database
 
 
@@ -43,7 +43,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 app = FastAPI(lifespan=lifespan)
 app.add_exception_handler(sqlite3.IntegrityError, lambda _, error: Response(str(error), 409))
-app.add_exception_handler(Unavailable, lambda _, error: Response(str(error), 503))
+app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
 
 
 @app.post("/orders", status_code=201)

@@ -15,7 +15,7 @@ from catalog.config.autopilot import AutopilotConfig as AutopilotConfig
 from catalog.config.tls import Trust as Trust
 from catalog.errors import AccessDisabled as AccessDisabled
 from catalog.errors import AgentFailed as AgentFailed
-from catalog.errors import Busy as Busy
+from catalog.errors import AppliedWithoutResult as AppliedWithoutResult
 from catalog.errors import CatalogError as CatalogError
 from catalog.errors import ConfigError as ConfigError
 from catalog.errors import Indeterminate as Indeterminate
@@ -24,6 +24,7 @@ from catalog.errors import NoPath as NoPath
 from catalog.errors import NoServers as NoServers
 from catalog.errors import NotRegistered as NotRegistered
 from catalog.errors import OutOfStep as OutOfStep
+from catalog.errors import Overloaded as Overloaded
 from catalog.errors import PermissionDenied as PermissionDenied
 from catalog.errors import ProtocolError as ProtocolError
 from catalog.errors import ServersNeeded as ServersNeeded

@@ -70,7 +70,7 @@ class SessionSettings(TypedDict, total=False):
 class Catalog(Registry):
     """A service registry and key-value store.
 
-    Methods raise `NoLeader`, `NoServers` or `Busy` when nothing was done and a retry is safe, and
+    Methods raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
     `Indeterminate` when a write may or may not have happened; see `catalog.errors`. Indexes are log
     indexes. Reads see all earlier writes, unless they are `STALE`.
 

@@ -1,22 +1,23 @@
-"""The exceptions of the catalog.
+"""The exceptions of the catalog. Those that `quorum` also raises are the same classes.
 
-    CatalogError
-    ├── ProtocolError   invalid data from a peer, a log or a snapshot
+    CatalogError        another name of `quorum.QuorumError`
+    ├── Unavailable     it cannot be done now; nothing was written, and a retry is safe
+    │   ├── NoLeader    no leader can be reached
+    │   ├── NoServers   no agent that could answer can be reached
+    │   ├── NoPath      another data centre is unknown, or cannot be reached
+    │   └── Overloaded  there are too many requests
+    ├── Indeterminate   a write was sent, and its outcome is unknown
+    ├── AppliedWithoutResult    a command was applied, but its result cannot be sent
+    ├── Refused         a command or query has refused to run; it is in `catalog.store.command`
+    ├── ProtocolError   data is invalid, or cannot be encoded; nothing was written
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── OutOfStep       an update that does not continue the subscriber's copy
-    ├── Refused         a command that all replicas refused; it is in `catalog.store.command`
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
     ├── SessionLost     a session or lock that ended before its block
     ├── ConfigError     an invalid setting; nothing was started
     ├── StartError      the agent could not start: port in use, wrong directory, no address answers
     ├── AgentFailed     the agent had to stop: its disk failed, or there is a bug
-    ├── Unavailable     it cannot be done now; nothing was written, and a retry is safe
-    │   ├── NoLeader    no leader can be reached
-    │   ├── NoServers   no agent that could answer can be reached
-    │   ├── NoPath      another data centre is unknown, or cannot be reached
-    │   └── Busy        there are too many requests
-    ├── Indeterminate   a write was sent, and its outcome is unknown
     └── PermissionDenied    the caller's token does not permit the request
         └── TokenNotFound   the caller's token does not exist, or has expired
 
@@ -24,18 +25,20 @@ Constructors raise plain `ValueError` or `TypeError` for invalid arguments, such
 nothing was sent, and nothing changed.
 """
 
+# ruff: noqa: PLC0414 - the aliases export the shared classes
 
-class CatalogError(Exception):
-    """The base class of the catalog's exceptions."""
+from typing import TypeAlias
 
+from quorum.errors import AppliedWithoutResult as AppliedWithoutResult
+from quorum.errors import ConfigError as ConfigError
+from quorum.errors import Indeterminate as Indeterminate
+from quorum.errors import Overloaded as Overloaded
+from quorum.errors import ProtocolError as ProtocolError
+from quorum.errors import QuorumError
+from quorum.errors import Unavailable as Unavailable
 
-class ProtocolError(CatalogError, ValueError):
-    """Bytes that do not decode to the value asked for, or a value too big to encode.
-
-    No state changed.
-    From a peer: close that connection; both ends should run neighbouring releases.
-    From a snapshot: take another copy of it, from another replica or a backup.
-    """
+CatalogError: TypeAlias = QuorumError
+"""The base class of the exceptions of both packages."""
 
 
 class NotRegistered(CatalogError, LookupError):
@@ -62,14 +65,6 @@ class SessionLost(CatalogError):
     """
 
 
-class ConfigError(CatalogError, ValueError):
-    """A setting is invalid.
-
-    Nothing was started.
-    The text names the setting; correct it.
-    """
-
-
 class StartError(CatalogError):
     """An agent could not start with its settings.
 
@@ -83,13 +78,6 @@ class AgentFailed(CatalogError):
 
     Acknowledged writes are safe on the other servers. The message gives the cause; fix it, then
     restart the agent.
-    """
-
-
-class Unavailable(CatalogError):
-    """The request could not be served within the agent's hold time (`AgentConfig.hold`).
-
-    Nothing was written, so a retry is safe; its subclasses say what is missing.
     """
 
 
@@ -114,14 +102,6 @@ class NoPath(Unavailable):
     Nothing was written in either data centre. The message gives the cause and the server that was
     tried last. If the name is correct, check that the data centres are joined (`catalog join
     --wan`) and can reach each other.
-    """
-
-
-class Busy(Unavailable):
-    """This agent or the leader has too many pending requests.
-
-    Nothing was written.
-    Back off, then retry.
     """
 
 
@@ -153,12 +133,4 @@ class AccessDisabled(CatalogError):
 
     Nothing was done.
     Enable it on the servers (`[acl]` in the configuration file).
-    """
-
-
-class Indeterminate(CatalogError):
-    """A write was sent, and contact was lost before its outcome was known.
-
-    It may have happened, may yet happen, or may never.
-    Read the state and decide; or repeat the write if doing it twice does no harm.
     """

@@ -1,15 +1,15 @@
-"""The exceptions of `quorum`, and how to handle each of them.
+"""The exceptions of `quorum`, and how to handle each of them. `catalog` raises the same classes.
 
 QuorumError
 ├── ProposalError            a request did not succeed
-│   ├── NotLeader            not written; ask `leader`
-│   │   └── DiskStalled      not written, because this server's disk hangs; ask another one
-│   ├── Overloaded           not written; back off, then retry
-│   ├── ChangeRefused        the configuration or leadership was not changed; see `reason`
-│   ├── Superseded           written, then replaced by another leader's entry: it never happens
-│   ├── Unavailable          no success in time, for example because too many voters are down
+│   ├── Unavailable          nothing was written, and nothing will be: a retry is safe
+│   │   ├── NotLeader        ask `leader`
+│   │   │   └── DiskStalled  this server's disk hangs; ask another one
+│   │   ├── Overloaded       back off, then retry
+│   │   ├── Superseded       appended, then replaced by another leader's entry
 │   │   └── StateDiffers     this server's state is not that of the majority; ask another one
-│   └── Indeterminate        may have happened, may still happen
+│   ├── Indeterminate        may have happened, may still happen
+│   └── ChangeRefused        the configuration or leadership was not changed; see `reason`
 ├── CommandFailed            applied, and the machine answered with an error (on every replica)
 ├── AppliedWithoutResult     applied, and done; only its result cannot be given
 ├── SessionExpired           a client session has ended: nothing more is applied for it
@@ -20,7 +20,7 @@ QuorumError
 │   └── ServerRemoved        this server was removed from the cluster; ask another one
 ├── ConfigError              nothing started; correct the setting named
 │   └── AlreadyFounded       the cluster was founded with other members; nothing was changed
-├── ProtocolError            a peer sent invalid data; the connection is closed
+├── ProtocolError            data is invalid, or cannot be encoded; no state has changed
 │   └── WrongCluster         a peer of another cluster, or of another protocol version
 └── StorageError             the node stops; what was acknowledged is on the other disks
     ├── DiskFull             the log has no room, even after a snapshot; free some space
@@ -34,14 +34,21 @@ from __future__ import annotations
 
 
 class QuorumError(Exception):
-    """Any error that this package raises on purpose."""
+    """Any error that `quorum` or `catalog` raises on purpose."""
 
 
 class ProposalError(QuorumError):
     """A proposal, a read or a membership change did not succeed."""
 
 
-class NotLeader(ProposalError):
+class Unavailable(ProposalError):
+    """The request cannot be served now, usually because too few voters answer; the text says why.
+
+    Nothing was written, and nothing will be, so a retry is safe.
+    """
+
+
+class NotLeader(Unavailable):
     """This server does not lead. Nothing was written; retry at `leader`, or elsewhere if None."""
 
     def __init__(self, leader: str | None, silent: tuple[str, ...] = ()) -> None:
@@ -68,7 +75,7 @@ class DiskStalled(NotLeader):
         return "the disk of this server has stalled; nothing was written: ask another server"
 
 
-class Overloaded(ProposalError):
+class Overloaded(Unavailable):
     """Too many requests are uncommitted or queued. Nothing was written; back off and retry."""
 
 
@@ -76,7 +83,7 @@ class ChangeRefused(ProposalError):
     """A change of members or of leadership was not begun; the text says why."""
 
 
-class Superseded(ProposalError):
+class Superseded(Unavailable):
     """Another leader's entry replaced this one, so it will never be applied. Retrying is safe."""
 
 
@@ -86,18 +93,6 @@ class Indeterminate(ProposalError):
     Retrying makes it happen at least once; not retrying makes it happen at most once. Read the
     state, or use commands that may be applied twice without harm.
     """
-
-
-class Unavailable(ProposalError):
-    """There was no success in time, usually because too few voters answer; the text names them.
-
-    `never_happened` is True if the request had no effect and will have none. Otherwise it may have
-    happened, or may yet: read the state before it is repeated.
-    """
-
-    def __init__(self, message: str, *, never_happened: bool = True) -> None:
-        super().__init__(message)
-        self.never_happened = never_happened
 
 
 class StateDiffers(Unavailable):
@@ -169,7 +164,7 @@ class ServerRemoved(Stopped):
     """This server was removed from the cluster, and gets no more entries. Ask another one."""
 
 
-class ConfigError(QuorumError):
+class ConfigError(QuorumError, ValueError):
     """A setting is invalid; nothing was started. The text names it and its range."""
 
 
@@ -181,8 +176,8 @@ class AlreadyFounded(ConfigError):
     """
 
 
-class ProtocolError(QuorumError):
-    """A peer sent invalid data. The connection is closed; our state is untouched."""
+class ProtocolError(QuorumError, ValueError):
+    """A peer or a file gave invalid data, or a message cannot be encoded. No state has changed."""
 
 
 class WrongCluster(ProtocolError):

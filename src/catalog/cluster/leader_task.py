@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from catalog.errors import CatalogError
 from quorum import NotLeader, QuorumError, Stopped
 
 if TYPE_CHECKING:
@@ -70,7 +69,7 @@ async def repeat_while_leading(
             if server.is_leader:
                 try:
                     seconds = await work()
-                except (QuorumError, CatalogError) as error:
+                except QuorumError as error:
                     log.info("the leader's work was interrupted: %s", error)
                     seconds = RETRY_SECONDS
             with trio.move_on_after(seconds):

@@ -9,7 +9,7 @@ from typing import Final
 import trio
 from attrs import define, field
 
-from catalog.errors import Busy
+from catalog.errors import Overloaded
 from catalog.rpc.errors import OtherServer
 from catalog.rpc.request import answers
 from catalog.store.command import Applied
@@ -82,12 +82,12 @@ class Snapshots:
         return await self._replica.propose(chunk)
 
     def _check_room(self) -> None:
-        """Raise `Busy` unless there is room for one more snapshot."""
+        """Raise `Overloaded` unless there is room for one more snapshot."""
         now = trio.current_time()
         self._downloads = {
             token: one for token, one in self._downloads.items() if now - one.read < KEPT_SECONDS
         }
         if len(self._downloads) >= SNAPSHOTS_MAX:
-            raise Busy(
+            raise Overloaded(
                 f"{SNAPSHOTS_MAX} snapshots are being fetched from this server: wait a minute"
             )

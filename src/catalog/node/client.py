@@ -42,7 +42,7 @@ rebuilt, or that the reader's permissions have changed."""
 class Registry(ABC):
     """A registry as its users see it; `open_node` and `connect_node` return one.
 
-    Methods raise `NoLeader`, `NoServers` or `Busy` when nothing was done and a retry is safe, and
+    Methods raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
     `Indeterminate` when a write may or may not have happened; see `catalog.errors`.
     """
 

@@ -200,7 +200,7 @@ class RunningServer:
         try:
             seconds = await work(self)
             return inf if seconds is None else max(0.0, seconds)
-        except (quorum.QuorumError, CatalogError):
+        except CatalogError:
             raise  # `while_leading` repeats the work soon
         except Exception:
             log.exception("the leader's work failed, and is repeated in %g s", FAULT_SECONDS)

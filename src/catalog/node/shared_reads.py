@@ -15,7 +15,7 @@ from typing import Any, Final
 import trio
 from attrs import define, field
 
-from catalog.errors import Busy
+from catalog.errors import Overloaded
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.turns import current_turns, take_turn
 from catalog.rpc.unchecked import evolve_unchecked
@@ -82,7 +82,7 @@ class SharedReads:
 
     async def _is_current(self, group: Group, query: Query[Any], deadline: float) -> bool:
         """Read without waiting for a change; return whether that finds the index in `after`."""
-        with trio.move_on_at(deadline), suppress(Busy):  # a server has more room for waits
+        with trio.move_on_at(deadline), suppress(Overloaded):  # a server has more room for waits
             async with group.first_reads:
                 present = await self._answer(evolve_unchecked(query, after=None))
                 return present.index == query.after

@@ -12,13 +12,13 @@ from typing import Final
 
 from catalog.errors import (
     AccessDisabled,
-    Busy,
     CatalogError,
     Indeterminate,
     NoLeader,
     NoPath,
     NoServers,
     NotRegistered,
+    Overloaded,
     PermissionDenied,
     ProtocolError,
     ServersNeeded,
@@ -52,7 +52,7 @@ CODES: Final[Mapping[str, type[Exception]]] = {
     "no-leader": NoLeader,
     "no-servers": NoServers,
     "no-path": NoPath,
-    "busy": Busy,
+    "busy": Overloaded,
     "unavailable": Unavailable,
     "indeterminate": Indeterminate,
     "not-registered": NotRegistered,

@@ -19,11 +19,11 @@ import trio
 
 import quorum
 from catalog.errors import (
-    Busy,
     CatalogError,
     Indeterminate,
     NoLeader,
     NoServers,
+    Overloaded,
     ProtocolError,
     ServersNeeded,
 )
@@ -115,11 +115,12 @@ class ServerRoute:
                 return await self._answer(request)
             except quorum.NotLeader as refusal:  # the usual case at a follower needs no error text
                 leader = refusal.leader
-            except quorum.QuorumError as refusal:
-                error = _translate(refusal, request)
-                if not isinstance(error, NoLeader | Busy):
-                    raise error from refusal
-                differs = isinstance(refusal, quorum.StateDiffers)
+            except (quorum.Superseded, quorum.StateDiffers) as refusal:
+                error, differs = NoLeader(str(refusal)), isinstance(refusal, quorum.StateDiffers)
+            except Overloaded as refusal:
+                if request.ANSWERER is not Answerer.LEADER:
+                    raise
+                error = refusal
             except OtherServer as other:
                 address = self._servers().get(other.name)
                 if no_forward or address is None:
@@ -168,8 +169,14 @@ class ServerRoute:
                 f"with the feature that declares it"
             )
         seconds = self._hold + request.wait_seconds
-        with trio.move_on_after(seconds):
-            return await handler(request)
+        try:
+            with trio.move_on_after(seconds):
+                return await handler(request)
+        except quorum.Stopped as error:
+            raise NoServers(str(error)) from error
+        except (quorum.MachineFailed, quorum.StorageError) as error:  # the server stops for good
+            kind = Indeterminate if request.ANSWERER is Answerer.LEADER else NoServers
+            raise kind(str(error)) from error
         if request.ANSWERER is Answerer.LEADER:
             raise Indeterminate(
                 f"the write was not acknowledged by a majority within {seconds:g} s; it may "
@@ -183,22 +190,6 @@ class ServerRoute:
 
     def _no_leader(self) -> NoLeader:
         return NoLeader(f"{self._outage()}; nothing was written")
-
-
-def _translate(error: quorum.QuorumError, request: Request[Any]) -> CatalogError:
-    match error:
-        case quorum.Overloaded():
-            return Busy(str(error))
-        case quorum.Superseded() | quorum.StateDiffers(never_happened=True):
-            return NoLeader(str(error))
-        case quorum.Indeterminate():
-            return Indeterminate(str(error))
-        case quorum.Stopped():
-            return NoServers(str(error))
-        case _ if request.ANSWERER is Answerer.LEADER:  # the server is about to stop for good
-            return Indeterminate(str(error))
-        case _:
-            return NoServers(str(error))
 
 
 class NoRoute:

@@ -20,7 +20,7 @@ import trio
 from attrs import evolve
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
-from catalog.errors import Busy, ProtocolError
+from catalog.errors import Overloaded, ProtocolError
 from catalog.rpc.channel import FAULTS, Channel
 from catalog.rpc.codec import Packed, dumps, loads
 from catalog.rpc.errors import fault_of
@@ -51,7 +51,7 @@ CONNECTIONS_MAX = 2048
 PER_HOST_MAX = 100
 """Connections from one host, as in Consul."""
 CALLS_MAX = 512
-"""Active requests on one connection that do not wait; further ones fail with `Busy`."""
+"""Active requests on one connection that do not wait; further ones fail with `Overloaded`."""
 WAITING_MAX = 16_384
 """Active requests on one connection that may wait for a change."""
 WAITING_TOTAL_MAX = 131_072
@@ -333,18 +333,18 @@ class Calls:
         self._channel.put(kind(number, body))
 
     def _admit(self, number: int, scope: trio.CancelScope, *, waits: bool) -> None:
-        """Raise `Busy` if there are too many active requests."""
+        """Raise `Overloaded` if there are too many active requests."""
         if not waits:
             if len(self._under_way) - len(self._waiting) >= CALLS_MAX:
-                raise Busy(f"{CALLS_MAX} requests are under way on this connection; back off")
+                raise Overloaded(f"{CALLS_MAX} requests are under way on this connection; back off")
             return
         if len(self._waiting) >= WAITING_MAX:
-            raise Busy(f"{WAITING_MAX} requests wait for news on this connection; back off")
+            raise Overloaded(f"{WAITING_MAX} requests wait for news on this connection; back off")
         try:
             self._waiting_in_all.acquire_on_behalf_of_nowait(scope)
         except trio.WouldBlock:
             most = self._waiting_in_all.total_tokens
-            raise Busy(f"{most} requests wait for news at this agent; ask another") from None
+            raise Overloaded(f"{most} requests wait for news at this agent; ask another") from None
         self._waiting.add(number)
 
 

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 from attrs import define, field
 
-from catalog.errors import Busy
+from catalog.errors import Overloaded
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.errors import fault_of
 from catalog.rpc.request import PUSHES_MAX, answers
@@ -169,7 +169,9 @@ class Subscriptions:
         if number in client.cursors:
             return  # the request was repeated
         if len(client.cursors) >= SUBSCRIPTIONS_MAX:
-            raise Busy(f"this client has {SUBSCRIPTIONS_MAX} subscriptions; close some of them")
+            raise Overloaded(
+                f"this client has {SUBSCRIPTIONS_MAX} subscriptions; close some of them"
+            )
         mark = partial(client.mark, number)
         urgent = request.wait <= INTERVAL_SECONDS_MIN
         topic = self._topic_of(request)

@@ -143,7 +143,7 @@ class Queue(Generic[V]):
 async def wait_item(queue: Replica[Queue[V]] | Client) -> V:
     """Take the first item of a queue; wait until there is one.
 
-    The queue may also be one of `quorum.aio`. A call that is cancelled, or raises `Unavailable`,
+    The queue may also be one of `quorum.aio`. A call that is cancelled, or times out,
     takes nothing: an item that was on its way returns to the front (see `Replica.do_or_undo`).
     """
     while True:

@@ -33,10 +33,10 @@ from quorum import (
     NOW,
     Client,
     ClusterRecovered,
+    Indeterminate,
     Moment,
     QuorumError,
     Replica,
-    SessionExpired,
     Unavailable,
     command,
 )
@@ -217,7 +217,7 @@ class _LockReference:
     async def acquire(self) -> tuple[int, float]:
         """See `Lock.acquire`. A caller that is cancelled takes nothing."""
         while True:
-            with suppress(SessionExpired, Unavailable):  # an outage does not fail the caller
+            with suppress(Indeterminate, Unavailable):  # an outage does not fail the caller
                 token, left = await self._lock.do_or_undo(self._try, self._give_back)
                 return token, left
             await trio.sleep(RETRY_SECONDS)
@@ -225,7 +225,7 @@ class _LockReference:
     async def wait_free(self, seconds: float) -> None:
         """Wait until the lock is released, or until a lease of so many seconds has ended."""
         seconds = min(seconds, WAIT_SECONDS_MAX) + EXPIRY_MARGIN
-        with trio.move_on_after(seconds), suppress(Unavailable):
+        with trio.move_on_after(seconds), suppress(Indeterminate, Unavailable):
             async for is_free in self._lock.watch(self._kind.is_free, *self._names):
                 if is_free:
                     return
@@ -233,7 +233,7 @@ class _LockReference:
     async def renew(self, token: int) -> bool:
         """See `Lock.renew`. It is harmless to repeat, so this continues until it has an answer."""
         while True:
-            with suppress(SessionExpired, Unavailable):
+            with suppress(Indeterminate, Unavailable):
                 return bool(await self._lock.do(self._kind.renew, *self._names, token, self.lease))
             await trio.sleep(min(RETRY_SECONDS, self.period))
 
@@ -241,7 +241,10 @@ class _LockReference:
         """Release the lock. Unless a majority answers soon, that continues in the background."""
         give_back = partial(self._give_back, acquired=(token, 0.0))
         try:
-            with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(Unavailable):
+            with (
+                trio.move_on_after(RELEASE_SECONDS, shield=True),
+                suppress(Indeterminate, Unavailable),
+            ):
                 await give_back(self._lock)  # `do_or_undo` would queue it behind all waiters
                 return
             with trio.move_on_after(RETRY_SECONDS, shield=True):

@@ -213,7 +213,7 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
         case Refusal.REMOVED:
             return removed()
         case Refusal.DIFFERS:
-            return differs(in_doubt=False)
+            return differs()
         case Refusal.OVERLOADED:
             return Overloaded(
                 "too many bytes wait for a majority or for the state machine; nothing was written: "
@@ -250,12 +250,10 @@ def removed() -> ServerRemoved:
     )
 
 
-def differs(in_doubt: bool) -> StateDiffers:  # noqa: FBT001 - see FinalError
+def differs() -> StateDiffers:
     """Return the error for a request at a server whose state is not that of the majority."""
-    fate = "an earlier attempt may have happened" if in_doubt else "nothing was written"
     return StateDiffers(
-        f"{Refusal.DIFFERS.value}; {fate}: ask another server, and see this one's log",
-        never_happened=not in_doubt,
+        f"{Refusal.DIFFERS.value}; nothing was written: ask another server, and see this one's log"
     )
 
 

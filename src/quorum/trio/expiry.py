@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from quorum.errors import CommandFailed, QuorumError, SessionExpired, Unavailable
+from quorum.errors import CommandFailed, Indeterminate, QuorumError, Unavailable
 from quorum.log import log_event
 from quorum.trio.server import Server
 from quorumkit.nursery import background_tasks
@@ -54,7 +54,7 @@ async def expire_on_time(
         try:
             began = trio.current_time()
             offset = began - await tick()
-        except (SessionExpired, Unavailable):
+        except (Indeterminate, Unavailable):
             pass
         except CommandFailed as error:
             log_event(ERROR, "expiry_failed", "nothing can expire: %(error)s", error=str(error))

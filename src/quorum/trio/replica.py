@@ -33,7 +33,7 @@ from quorum.storage import Storage
 from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
 from quorum.trio.remote.service import accept_clients
-from quorum.trio.retry import FinalError, retry
+from quorum.trio.retry import FinalError, indeterminate, retry
 from quorum.trio.server import Server, open_server, watch_turn
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims, open_claims
@@ -56,7 +56,7 @@ STAMP_INTERVAL: Final = 5.0
 """The default of `Tuning.stamp_interval` in seconds, for objects that depend on cluster time."""
 
 TIMEOUTS_MAX: Final = 30
-"""Election timeouts after which a call without success raises `Unavailable`, by default."""
+"""Election timeouts after which a call without success fails, by default."""
 
 
 class Replica(Generic[S]):
@@ -98,8 +98,8 @@ class Replica(Generic[S]):
             CommandFailed: the method raised, on every server alike. The error is also an
                 instance of that exception's class.
             AppliedWithoutResult: it was applied, but its result is too large or would change.
-            Unavailable: it timed out, and may have been applied unless `never_happened` is true.
-            SessionExpired: the server here was cut off for minutes: it may have been applied.
+            Unavailable: it timed out, and nothing was written.
+            Indeterminate: it timed out, and may have been applied, or may yet be.
             Stopped: the server here has stopped; the text gives the outcome.
 
         """
@@ -130,8 +130,8 @@ class Replica(Generic[S]):
 
         Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
         get a replica whose `do` has no timeout, and continue in the background after the caller was
-        cancelled or got `Unavailable`. They fail only if this server stops, or is cut off until its
-        session expires.
+        cancelled or got `Indeterminate`. They fail only if this server stops, or is cut off until
+        its session expires.
         """
         return await self._claim(act, undo).wait()
 
@@ -281,7 +281,7 @@ def _stopped_is_final() -> Iterator[None]:
     try:
         yield
     except StateDiffers:
-        raise FinalError(differs) from None
+        raise FinalError(_differs) from None
     except Stopped as error:
         kind = type(error)
 
@@ -314,7 +314,7 @@ async def open_replica(
         state: a new object whose class marks its commands (see `quorum.objects.commands`). The
             server restores its content from snapshot and log. Use the replica instead of this
             object from now on.
-        timeout: seconds after which a call without success raises `Unavailable`; None: 30 election
+        timeout: seconds after which a call without success fails; None: 30 election
             timeouts; `math.inf`: never.
 
     """
@@ -364,3 +364,7 @@ async def _expire(part: Replica[Expiring]) -> None:
         next_expiry=lambda: part.peek(lambda state: state.next_expiry()),
         tick=lambda: part.do(Expiring.tick),
     )
+
+
+def _differs(in_doubt: bool) -> Exception:  # noqa: FBT001 - see FinalError
+    return indeterminate("this server answers no more", differs()) if in_doubt else differs()

@@ -15,13 +15,10 @@ import trio
 
 from quorum.errors import (
     ChangeRefused,
-    ConfigError,
     Indeterminate,
-    NotLeader,
-    Overloaded,
+    ProposalError,
     QuorumError,
     Stopped,
-    Superseded,
     Unavailable,
 )
 
@@ -41,7 +38,7 @@ class FinalError(Exception):
     have taken effect.
     """
 
-    def __init__(self, make_error: Callable[[bool], QuorumError]) -> None:
+    def __init__(self, make_error: Callable[[bool], Exception]) -> None:
         super().__init__()
         self.make_error = make_error
 
@@ -57,9 +54,9 @@ async def retry(
     """Call `attempt` until it returns, and return its result.
 
     Args:
-        attempt: makes one request, and ends by itself within `timeout`. `NotLeader`, `Overloaded`,
-            `Superseded`, `Indeterminate`, `Unavailable` and `Stopped` lead to another attempt,
-            `FinalError` and all other errors do not.
+        attempt: makes one request, and ends by itself within `timeout`. `Unavailable`,
+            `Indeterminate` and `Stopped` lead to another attempt, `FinalError` and all other errors
+            do not.
         random: varies the pauses, so that clients do not retry at the same moment.
         timeout: seconds after which it gives up. An attempt that begins late is cancelled then. The
             first one usually needs no cancel scope, which would slow each command.
@@ -67,8 +64,9 @@ async def retry(
         writes: False if the attempts change nothing, so that their outcome is never in doubt.
 
     Raises:
-        Unavailable: the time is over, or an attempt was refused after an earlier one that may have
-            taken effect. A refusal says that nothing was written, which would not be true.
+        Unavailable: the time is over, and no attempt has had an effect.
+        Indeterminate: an attempt may have taken effect, and then the time was over, or another one
+            was refused. A refusal says that nothing was written, which would not be true.
 
     """
     last: QuorumError | None = None
@@ -84,12 +82,12 @@ async def retry(
             in_doubt = writes
             is_cut_short = not writes and trio.current_time() >= began + timeout
             last = last if last and is_cut_short else error  # the earlier one says more
-        except (NotLeader, Overloaded, Superseded, Unavailable) as error:
+        except Unavailable as error:
             last = error
-        except (TypeError, ValueError, ChangeRefused, ConfigError) as error:
+        except (TypeError, ValueError, ChangeRefused) as error:
             if not in_doubt:
                 raise
-            raise _in_doubt("a repetition of the request was refused", error) from error
+            raise indeterminate("a repetition of the request was refused", error) from error
         seconds = trio.current_time() - began
         if seconds + pause > timeout:
             raise unavailable(seconds, last, in_doubt=in_doubt) from last
@@ -113,19 +111,22 @@ def pauses(random: Random) -> Iterator[float]:
         pause = min(2 * pause, BACKOFF_MAX)
 
 
-def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> Unavailable:
+def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> ProposalError:
     """Return the error for a request whose time is over, with the error of its last attempt."""
     what = f"no success within {seconds:.0f} s"
     if in_doubt:
-        return _in_doubt(what, last)
+        return indeterminate(what, last)
     return Unavailable(f"{what}, nothing was written. The last error: {last}")
 
 
-def _in_doubt(what: str, last: Exception) -> Unavailable:
+def indeterminate(what: str, last: Exception) -> Indeterminate:
     """Return the error for a request that may have happened, whatever its last attempt says."""
-    text = re.sub(r"nothing was (written|changed)", "that attempt had no effect", str(last))
-    return Unavailable(
+    text = re.sub(
+        r"nothing (was (written|changed|done|sent)|changed)",
+        "that attempt had no effect",
+        str(last),
+    )
+    return Indeterminate(
         f"{what}, it may have happened, or may yet: read the state before a retry. The last "
-        f"error: {text}",
-        never_happened=False,
+        f"error: {text}"
     )

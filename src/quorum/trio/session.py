@@ -26,6 +26,7 @@ from quorum.errors import (
     AppliedWithoutResult,
     CommandFailed,
     ConfigError,
+    Indeterminate,
     ProposalError,
     SessionExpired,
     StateDiffers,
@@ -95,7 +96,8 @@ class Session:
             CommandFailed: it was applied, and the state machine answered with an error.
             AppliedWithoutResult: it was applied, and its result cannot be kept.
             SessionExpired: the session has ended; `never_happened` says what became of the command.
-            Unavailable: there was no result within the session's timeout.
+            Unavailable: the session's timeout has passed, and it was not applied.
+            Indeterminate: the timeout has passed, and it may have been applied, or may yet be.
 
         """
         while not self.id:
@@ -215,8 +217,7 @@ class Session:
         else:
             fate = "it never happened, and will not"
         return SessionExpired(
-            f"session {self.id} has ended before the command had a result; {fate}; open another "
-            f"session to go on",
+            f"session {self.id} has ended before the command had a result; {fate}",
             never_happened=not in_doubt,
         )
 
@@ -278,7 +279,7 @@ async def open_session(
         ttl: seconds of cluster time without a request after which the session ends; None: as long
             as the servers allow. It should exceed any time for which the cluster may be
             unreachable.
-        timeout: seconds after which a command without a result raises `Unavailable`.
+        timeout: seconds after which a command without a result fails.
         random: varies the pauses between attempts.
 
     Raises:
@@ -322,7 +323,7 @@ class LazySession:
         self._session = self._make()
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
-        """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
+        """See `Session.propose`. If a session ends with the command in doubt: `Indeterminate`."""
         began = trio.current_time() - waited
         while True:
             if self._session.is_stale:
@@ -331,7 +332,7 @@ class LazySession:
                 return await self._session.propose(command, patient=patient, waited=waited)
             except SessionExpired as expired:
                 if not expired.never_happened:
-                    raise
+                    raise Indeterminate(str(expired)) from expired
                 waited = trio.current_time() - began
 
     async def close(self) -> None:

@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 import trio
 from outcome import Error, Maybe, Value
 
-from quorum.errors import ClusterRecovered, Stopped, Unavailable
+from quorum.errors import ClusterRecovered, Indeterminate, Stopped, Unavailable
 from quorum.log import log_event
 from quorumkit.nursery import shielded_tasks
 
@@ -35,7 +35,7 @@ class Claims:
 
     def __init__(self, nursery: trio.Nursery, timeout: float) -> None:
         self.timeout = timeout
-        """Seconds after which a caller without a result gets `Unavailable`."""
+        """Seconds after which a caller without a result gets `Indeterminate`."""
         self.room = trio.Semaphore(CLAIMS_MAX)
         self.on_unseen_recovery: Callable[[], None] = lambda: None
         """Is called if a task got `ClusterRecovered` after its caller had left."""
@@ -110,10 +110,9 @@ class Claim(Generic[T]):
                 self._is_abandoned = True  # there is nothing to undo
                 raise self._result.error
             raise Stopped("this replica or client was closed; the request may have happened")
-        raise Unavailable(
+        raise Indeterminate(
             f"no success within {timeout:g} s; if the request has happened, or does later, it is "
-            f"undone when a majority answers again",
-            never_happened=False,
+            f"undone when a majority answers again"
         )
 
     def abandon(self) -> None:
@@ -143,7 +142,7 @@ class Claim(Generic[T]):
         except Exception as error:  # noqa: BLE001 - there is no caller any more
             if isinstance(error, ClusterRecovered):
                 self._claims.on_unseen_recovery()
-            if isinstance(self._result, Value) or not getattr(error, "never_happened", False):
+            if isinstance(self._result, Value) or not isinstance(error, Unavailable):
                 text = "the request of a cancelled caller may not have been undone: %(error)s"
                 log_event(WARNING, "not_undone", text, error=str(error))
         self._undone.set()

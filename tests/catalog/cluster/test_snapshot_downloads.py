@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from catalog.cluster.snapshot_downloads import KEPT_SECONDS, Snapshots
-from catalog.errors import Busy
+from catalog.errors import Overloaded
 from catalog.rpc.errors import OtherServer
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot
@@ -45,7 +45,7 @@ async def test_snapshots_are_limited_in_number_and_age(mock_clock):
     shelf = snapshots()
     first = await shelf.open(OpenSnapshot())
     await shelf.open(OpenSnapshot())
-    with pytest.raises(Busy, match="wait a minute"):
+    with pytest.raises(Overloaded, match="wait a minute"):
         await shelf.open(OpenSnapshot())
     mock_clock.jump(KEPT_SECONDS - 1)
     await shelf.read(ReadSnapshot(first.token, 0))

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from catalog.cluster.requests import Members
-from catalog.errors import Busy, CatalogError, NoLeader, NoServers, ProtocolError
+from catalog.errors import CatalogError, NoLeader, NoServers, Overloaded, ProtocolError
 from catalog.features.kv.queries import Get, Keys
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.queries import GetNode, Lookup
@@ -365,7 +365,7 @@ async def test_waiting_requests_are_counted_separately(handler, address, monkeyp
                 nursery.start_soon(wait)
             await trio.testing.wait_all_tasks_blocked(0.05)
             assert found("k") == await connections.call(address, Get("k"), timeout=10)
-            with pytest.raises(Busy, match="3 requests wait for news on this connection"):
+            with pytest.raises(Overloaded, match="3 requests wait for news on this connection"):
                 await wait()
             handler.released.set()
         await wait()  # they have given their places back
@@ -382,7 +382,7 @@ async def test_waiting_requests_are_bounded_over_all_connections(handler, nurser
         nursery.start_soon(partial(one.call, address, held, timeout=10))
         await trio.testing.wait_all_tasks_blocked(0.05)
         async with open_connections(cluster="c", name="d") as other:
-            with pytest.raises(Busy, match="1 requests wait for news at this agent"):
+            with pytest.raises(Overloaded, match="1 requests wait for news at this agent"):
                 await other.call(address, held, timeout=10)
             handler.released.set()
             await trio.testing.wait_all_tasks_blocked(0.05)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from catalog.errors import (
-    Busy,
     CatalogError,
     Indeterminate,
     NoLeader,
     NoServers,
     NotRegistered,
     OutOfStep,
+    Overloaded,
     ProtocolError,
 )
 from catalog.rpc.errors import ConnectionLost, NotLeading, Unreachable, fault_of, raised
@@ -24,7 +24,7 @@ from catalog.rpc.errors import ConnectionLost, NotLeading, Unreachable, fault_of
         (NoLeader("x"), NoLeader),
         (NoServers("x"), NoServers),
         (Unreachable("x"), NoServers),
-        (Busy("x"), Busy),
+        (Overloaded("x"), Overloaded),
         (Indeterminate("x"), Indeterminate),
         (ConnectionLost("x"), Indeterminate),
         (NotRegistered("x"), NotRegistered),

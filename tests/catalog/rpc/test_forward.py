@@ -12,7 +12,7 @@ import trio
 import quorum
 from catalog.cluster.leader_hint import HINT_SECONDS, HINT_WRITES_MIN, LeaderHint
 from catalog.cluster.operator import Peer, PeersReport
-from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
+from catalog.errors import Indeterminate, NoLeader, NoServers, Overloaded
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
@@ -95,7 +95,7 @@ async def test_retryable_errors_are_retried(autojump_clock, error):
 
 @pytest.mark.parametrize(
     ("error", "becomes"),
-    [(quorum.NotLeader(None), NoLeader), (quorum.Overloaded("full"), Busy)],
+    [(quorum.NotLeader(None), NoLeader), (quorum.Overloaded("full"), Overloaded)],
     ids=["no leader", "overloaded"],
 )
 async def test_retries_end_after_the_hold_time(autojump_clock, error, becomes):

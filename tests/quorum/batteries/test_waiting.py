@@ -14,12 +14,12 @@ import pytest
 import trio
 
 from quorum import (
+    Indeterminate,
     Members,
     MemoryNetwork,
     MemoryStorage,
     Stopped,
     TcpLinks,
-    Unavailable,
     aio,
     blocking,
     connect,
@@ -115,7 +115,7 @@ async def test_an_item_returns_after_an_outage(autojump_clock):
         queue = cluster.replicas[leader.id]
         await queue.do(Queue.put, 7)
         cluster.network.isolate(leader.id)
-        with pytest.raises(Unavailable, match="undone"):
+        with pytest.raises(Indeterminate, match="undone"):
             await wait_item(queue)
         await trio.sleep(30)
         cluster.network.heal()

@@ -132,7 +132,7 @@ def test_an_exception_of_a_local_class_can_be_pickled():
 def test_our_own_errors_can_be_copied(make_copy):
     """They keep what says whether the request has happened."""
     for error in (
-        Unavailable("late", never_happened=False),
+        Unavailable("late"),
         errors.SessionExpired("ended", never_happened=True),
         errors.NotLeader(None, ("ann",)),
         CommandFailed("no", details=b"x"),

@@ -28,7 +28,6 @@ from quorum import (
     Sessions,
     SnapshotFailed,
     TcpLinks,
-    Unavailable,
     command,
     connect,
     migration,
@@ -472,9 +471,8 @@ async def test_no_error_denies_an_attempt_that_is_in_doubt(autojump_clock, refus
     async def attempt():
         raise errors.pop() if errors else refusal
 
-    with pytest.raises(Unavailable, match="it may have happened") as raised:
+    with pytest.raises(Indeterminate, match="it may have happened") as raised:
         await retry(attempt, random=Random(1), timeout=5)
-    assert not raised.value.never_happened
     assert "nothing was" not in str(raised.value)
 
 

@@ -74,14 +74,13 @@ async def test_a_final_error_tells_whether_an_attempt_is_in_doubt(autojump_clock
 async def test_there_is_an_end_to_retries(autojump_clock, error, writes, never_happened, text):
     """The error says what became of the request, and contains the last error."""
     began = trio.current_time()
-    with pytest.raises(Unavailable, match=text) as caught:
+    with pytest.raises(Unavailable if never_happened else Indeterminate, match=text) as caught:
         await retry(attempts(error), random=Random(1), timeout=5.0, writes=writes)
     assert str(error) in str(caught.value)
-    assert never_happened == caught.value.never_happened
     assert 4.0 <= trio.current_time() - began <= 5.0
 
 
 async def test_a_late_attempt_is_cancelled_at_the_timeout(autojump_clock):
     """Its outcome is unknown."""
-    with trio.fail_after(2), pytest.raises(Unavailable, match="may have happened"):
+    with trio.fail_after(2), pytest.raises(Indeterminate, match="may have happened"):
         await retry(trio.sleep_forever, random=Random(1), timeout=5.0, waited=4.0)

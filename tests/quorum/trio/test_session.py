@@ -561,5 +561,5 @@ async def test_the_timeout_covers_the_replacement_of_an_expired_session(autojump
             raise answer
         return answer
 
-    with pytest.raises(Unavailable):
+    with pytest.raises(Indeterminate):
         await LazySession(propose, Random(0), timeout=10).propose(b"command")

@@ -12,7 +12,7 @@ import trio.testing
 
 import quorum
 from benchmarks.cluster import free_ports
-from quorum import Config, Members, MemoryNetwork, MemoryStorage, Unavailable
+from quorum import Config, Indeterminate, Members, MemoryNetwork, MemoryStorage, Unavailable
 from quorum.batteries import Counter
 from quorum.health import check
 from tests.quorum.trio.test_full_disk import Counter as Padded
@@ -87,9 +87,8 @@ async def test_calls_end_at_their_timeout(autojump_clock, sick, seconds):
     """It may be shorter or longer than the time after which the disk counts as stalled."""
     async with counters(timeout=seconds) as (replicas, disks):
         disks[sick].hangs = True
-        with trio.fail_after(seconds + 0.1), pytest.raises(Unavailable) as caught:
+        with trio.fail_after(seconds + 0.1), pytest.raises(Indeterminate):
             await replicas[sick].do(Counter.add, 1)
-        assert not caught.value.never_happened
         with trio.fail_after(seconds + 0.1), pytest.raises(Unavailable):
             await replicas[sick].read(Counter.get)
 
@@ -103,10 +102,10 @@ async def test_calls_behind_a_command_without_a_timeout_end_at_theirs(autojump_c
 
     async with counters(timeout=1) as ((replica, *_), disks):
         disks[0].hangs = True
-        with pytest.raises(Unavailable):
+        with pytest.raises(Indeterminate):
             await replica.do_or_undo(add, add)
         for _ in range(3):
-            with trio.fail_after(1.1), pytest.raises(Unavailable):
+            with trio.fail_after(1.1), pytest.raises((Indeterminate, Unavailable)):
                 await add(replica)
 
 

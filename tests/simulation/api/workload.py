@@ -12,8 +12,8 @@ from attrs import frozen
 from quorum import (
     Client,
     ClusterRecovered,
+    Indeterminate,
     MachineFailed,
-    SessionExpired,
     Stopped,
     StorageError,
     Unavailable,
@@ -29,7 +29,7 @@ from tests.simulation.api.world import World
 FAILURES = (Stopped, StorageError, MachineFailed)
 """The errors of calls in the process of a server that fails. `Host` checks that it had a reason."""
 
-EXPECTED = (Unavailable, SessionExpired, ClusterRecovered, LeaseLost, *FAILURES)
+EXPECTED = (Unavailable, Indeterminate, ClusterRecovered, LeaseLost, *FAILURES)
 """The errors that callers must expect under faults."""
 
 STAMP_SECONDS = 0.001
@@ -85,8 +85,8 @@ async def add_order(caller: Caller) -> None:
         arguments = world.random.choice(([release.order(number, 1)], [*arguments, 1]))
     try:
         numbers = await caller.timed(caller.shop.do(release.shop.add, *arguments))
-    except (Unavailable, SessionExpired) as error:
-        if error.never_happened:
+    except (Unavailable, Indeterminate) as error:
+        if isinstance(error, Unavailable):
             orders.refused.add(number)
         raise
     except (TypeError, ValueError) as error:
@@ -178,7 +178,7 @@ async def watch_keys(world: World, shop: Any) -> None:
             world.keys.seen |= world.keys.requested
             changes = Changes(leases, after=revision)
             while True:
-                with suppress(Unavailable):
+                with suppress(Unavailable, Indeterminate):
                     world.keys.seen.add((await anext(changes)).key)
 
 

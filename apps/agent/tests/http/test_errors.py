@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from catalog.errors import (
-    Busy,
     Indeterminate,
     NoLeader,
     NoServers,
     NotRegistered,
+    Overloaded,
     ProtocolError,
 )
 from catalog_agent.http.errors import http_error_of
@@ -20,7 +20,7 @@ from catalog_agent.http.errors import http_error_of
     [
         (NoLeader("x"), 500),
         (NoServers("x"), 500),
-        (Busy("x"), 503),
+        (Overloaded("x"), 503),
         (Indeterminate("x"), 500),
         (NotRegistered("x"), 404),
         (ProtocolError("x"), 500),

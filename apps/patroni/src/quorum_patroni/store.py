@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import trio
 
 import quorum
-from quorum import QuorumError, Replica, Server, Unavailable, open_replica
+from quorum import Indeterminate, QuorumError, Replica, Server, open_replica
 from quorum.batteries import Change, Changes, ChangesLost, Leases
 from quorum.facades import make_error
 from quorum_patroni.settings import server_addresses, server_settings, tls_settings
@@ -42,7 +42,7 @@ class Store:
         self._leases = self._open()
 
     def call(self, request: Callable[[Any], Awaitable[T]], seconds: float) -> T:
-        """Run `request(leases)`. Raise `Unavailable` after `seconds`, or another `QuorumError`."""
+        """Run `request(leases)`. Raise a `QuorumError` if it fails or takes over `seconds`."""
         with self._lock:
             if self._leases.callers.portal.ended:
                 self.close()
@@ -59,7 +59,7 @@ class Store:
                 now = leases.inner.server.statistics()
                 text += f"; voters: {', '.join(now.members.voters) or 'none'}"
                 text += f"; no answer from: {', '.join(now.silent) or 'not known yet'}"
-            raise Unavailable(text, never_happened=False)
+            raise Indeterminate(text)
 
         return leases.callers.run(in_time)
 

@@ -12,13 +12,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import frozen
 
-from catalog.errors import Busy
+from catalog.errors import Overloaded
 from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.node.part import Part
 from catalog.rpc.needs import WRITE, need
 from catalog.rpc.request import Answerer, Request, answers, request
-from catalog.store.command import Refused
 from quorum import QuorumError
 
 if TYPE_CHECKING:
@@ -57,7 +56,7 @@ class CoordinateBatches(Part):
         coordinate = request.coordinate
         self._server.check_leader()
         if len(self._waiting) >= WAITING_MAX and coordinate.node not in self._waiting:
-            raise Busy(f"the coordinates of {WAITING_MAX} nodes wait to be written")
+            raise Overloaded(f"the coordinates of {WAITING_MAX} nodes wait to be written")
         self._waiting[coordinate.node] = coordinate
 
     async def run(self) -> None:
@@ -73,6 +72,6 @@ class CoordinateBatches(Part):
                 batch = tuple(self._waiting.pop(name) for name in names)
                 try:
                     await self._server.do(SetCoordinates(batch))
-                except (QuorumError, Refused) as error:
+                except QuorumError as error:
                     log.info("%d coordinates were not written: %s", len(batch), error)
                     break

@@ -16,6 +16,7 @@ from quorum.errors import (
     ConfigError,
     Indeterminate,
     MachineTooOld,
+    Overloaded,
     ProposalError,
     ProtocolError,
     QuorumError,
@@ -149,6 +150,8 @@ class Channel:
         try:
             with trio.fail_at(deadline):
                 result = protocol.result_of(await line.exchange(number, message))
+        except Overloaded:
+            raise  # the other servers would say the same
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:
             self._leave(line, str(error) or f"no answer within {seconds:g} s")
             kind = Unavailable if isinstance(error, Unavailable) else Indeterminate

@@ -23,7 +23,6 @@ from quorum.errors import (
     ClusterRecovered,
     CommandFailed,
     Indeterminate,
-    Overloaded,
     ProposalError,
     ProtocolError,
     Unavailable,
@@ -87,7 +86,8 @@ class Client:
     """A connection to a replicated object, or to a part of one. `connect` creates it.
 
     Any task may use it. Calls go to one server, and are repeated at the others if that one fails.
-    All of them raise `Unavailable` after the timeout of `connect`, and `Stopped` after its block.
+    After the timeout of `connect` they raise `Unavailable`, or `Indeterminate` if a write is in
+    doubt. After its block they raise `Stopped`.
     The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
     """
 
@@ -265,7 +265,7 @@ class _Watch(AsyncIterator[R], Generic[R]):
         attempt = partial(calls.channel.request, self._view)
         if self._seen:
             try:
-                with suppress(Indeterminate, Overloaded, Unavailable):
+                with suppress(Indeterminate, Unavailable):
                     return await attempt(
                         calls.timeout + protocol.POLL_SECONDS, *request, True, read_id
                     )
@@ -328,7 +328,7 @@ async def connect(
         state_type: the type of the replicated object. It is needed only if generic classes contain
             more than plain values, as `Dict[str, Job]` does.
         tls: the client's certificate. It must name a member, or one of the servers' `Tls.clients`.
-        timeout: seconds after which a call raises `Unavailable`.
+        timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
 
     Raises:
         ConfigError: there is no address, or one is invalid.

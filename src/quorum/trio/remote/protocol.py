@@ -81,7 +81,7 @@ def unpack(body: bytes) -> list[Any]:
 
 def pack_error(number: int, error: Exception) -> bytes:
     """Return the reply to a request that failed. After an unexpected error it is in doubt."""
-    if isinstance(error, errors.NotLeader | errors.Superseded | errors.ServerRemoved):
+    if isinstance(error, errors.ServerRemoved):
         error = errors.Unavailable(str(error))
     names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
     text = str(error)[:4096].encode(errors="replace").decode()

@@ -13,7 +13,6 @@ from typing import Any, Final, get_args
 
 from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
-import quorum
 import rumor
 from catalog import Feature
 from catalog.config import JOIN_SECONDS, UNIX
@@ -272,7 +271,7 @@ def _made(kind: Any, table: object, where: str, defaults: dict[str, Any] | None 
             raise ConfigError(f"{where} lacks the setting {one.name!r}")
     try:
         return kind(**(defaults or {}) | table)
-    except (TypeError, ValueError, quorum.ConfigError, rumor.ConfigError) as error:
+    except (TypeError, ValueError, rumor.ConfigError) as error:
         raise ConfigError(f"{where}: {error}") from error
 
 

@@ -140,7 +140,7 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
         error = first_error(problem)
         if isinstance(error, Failure):
             raise error from None
-        if not isinstance(error, catalog.CatalogError | QuorumError | RumorError | OSError):
+        if not isinstance(error, QuorumError | RumorError | OSError):
             raise
         status = FAILED if run.opened else NO_START
         text = sentence(error) if config else as_flags(sentence(error))

@@ -10,13 +10,13 @@ from typing import Final
 
 from catalog.errors import (
     AccessDisabled,
-    Busy,
     CatalogError,
     Indeterminate,
     NoLeader,
     NoPath,
     NoServers,
     NotRegistered,
+    Overloaded,
     PermissionDenied,
     ServersNeeded,
 )
@@ -59,7 +59,7 @@ def http_error_of(error: CatalogError | ValueError | TypeError) -> HttpError:
             return HttpError(500, "No known Consul servers")
         case NoPath():
             return HttpError(500, NO_PATH, reason=str(error))
-        case Busy():
+        case Overloaded():
             return HttpError(503, f"rate limit exceeded, try again later: {error}")
         case Indeterminate():
             return HttpError(500, f"outcome unknown: {error}")

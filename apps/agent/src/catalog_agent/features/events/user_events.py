@@ -12,7 +12,7 @@ import trio
 from attrs import Factory, define
 
 import rumor
-from catalog import Busy, ProtocolError, Unavailable
+from catalog import Overloaded, ProtocolError, Unavailable
 from catalog.extend import Part, answers
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.values import Service
@@ -54,7 +54,7 @@ class UserEvents(Part):
 
         Raises:
             ValueError: the event is too large; it was not sent.
-            Busy: too many events wait to be sent; this one was not sent.
+            Overloaded: too many events wait to be sent; this one was not sent.
             Unavailable: this agent has left the cluster; the event was not sent.
 
         """
@@ -72,7 +72,7 @@ class UserEvents(Part):
         except rumor.EventTooLarge as error:
             raise ValueError(f"the event is too large: {error}") from error
         except rumor.Overloaded as error:
-            raise Busy(str(error)) from error
+            raise Overloaded(str(error)) from error
         except rumor.AgentClosed as error:
             raise Unavailable(str(error)) from error
         return event
