@@ -154,7 +154,9 @@ FAILURES = {
 @pytest.mark.parametrize(
     "fault", [pytest.param(one, marks=[pytest.mark.long] * (one == "frozen")) for one in FAILURES]
 )
-@pytest.mark.parametrize("kind", ["PUT", "POST with a key", "POST"])
+@pytest.mark.parametrize(
+    "kind", ["PUT", "POST", pytest.param("POST with a key", marks=pytest.mark.long)]
+)
 def test_the_table_of_failures(adapter, balancers, provide, fault, kind):
     """Of two requests one goes to the faulty instance first. Only a safe one is repeated."""
     a, b = provide("a", fault), provide("b")
