@@ -275,7 +275,7 @@ def name_taken(patch: pytest.MonkeyPatch) -> None:
         held = state.members.get(alive.name)
         if held is None or alive.incarnation > held.incarnation:
             peer = Peer(alive.name, alive.address, alive.incarnation, Health.ALIVE, alive.meta)
-            updates.replace_record(state, peer)
+            updates.replace_record(state, evolve(peer, run_id=alive.run_id))
 
     patch.setattr(updates, "_on_alive", sabotaged)
 
