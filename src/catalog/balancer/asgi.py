@@ -266,8 +266,8 @@ class _Listeners:
         for server in self._servers:
             loop = server.get_loop()
             # asyncio drops a connection that is accepted in the step in which its server closes.
-            for one in server.sockets or ():
-                with suppress(NotImplementedError):
+            if isinstance(loop, asyncio.SelectorEventLoop):
+                for one in server.sockets or ():
                     loop.remove_reader(one.fileno())
             loop.call_soon(server.close)
 
