@@ -68,7 +68,7 @@ class _Closable:
 
 
 class Server(_Closable, ServerFacade[AsyncioCallers]):
-    """A running server; see `quorum.Server`. Made by `open_server`, for tasks of the same loop."""
+    """A running server; see `quorum.Server`. Made by `open_server`."""
 
     async def propose(self, command: bytes) -> Any:
         """See `quorum.Server.propose`."""
@@ -174,7 +174,7 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
 class Client(ClientFacade[AsyncioCallers]):
     """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
 
-    In a forked process it connects again by itself, for the event loop that uses it first.
+    In a forked process it connects again by itself.
     """
 
     async def close(self) -> None:

@@ -26,6 +26,7 @@ from quorum import (
     Sessions,
     Stopped,
     aio,
+    batteries,
     blocking,
     command,
 )
@@ -468,3 +469,18 @@ def test_an_opened_server_runs_until_it_is_closed():
     """
     expected = "leads: a\nclosed True\nclosed True\nends\nclosed True\n"
     assert (expected, [], 0) == run_program(text)
+
+
+def test_other_asyncio_loops_get_their_results():
+    """A task of Celery or a synchronous view calls `asyncio.run`, which makes a new loop."""
+
+    async def use(lock):
+        async with lock.block(batteries.hold):
+            return await lock.read(batteries.Lock.is_free)
+
+    async def main():
+        storage, links = MemoryStorage(members=Members(["ann"])), MemoryNetwork().link("ann")
+        async with aio.open_replica("ann", batteries.Lock(), storage=storage, links=links) as lock:
+            return [await asyncio.to_thread(asyncio.run, use(lock)) for _ in range(2)]
+
+    assert asyncio.run(main()) == [False, False]

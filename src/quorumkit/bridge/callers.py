@@ -25,7 +25,7 @@ MakeError: TypeAlias = Callable[[Ended], Exception]
 
 
 class Callers(ABC, Generic[W]):
-    """Threads, or tasks of one asyncio loop, that wait for results from the trio thread.
+    """Threads, or tasks of asyncio, that wait for results from the trio thread.
 
     All results of one turn of the trio loop are handed over together.
     """

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 class AsyncioCallers(Callers["asyncio.Future[Any]"]):
-    """Tasks of one asyncio loop that wait for results."""
+    """Tasks of asyncio that wait for results. Those of the opening loop get them in batches."""
 
     def __init__(
         self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
@@ -58,8 +58,9 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         return AsyncioContext(self, manager)
 
     def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
-        result: asyncio.Future[Maybe[T]] = self._loop.create_future()
-        self._post(start, partial(self._reply, result))
+        loop = asyncio.get_running_loop()
+        result: asyncio.Future[Maybe[T]] = loop.create_future()
+        self._post(start, partial(self._reply if loop is self._loop else _reply_singly, result))
         self.portal.flush()
         return result
 
@@ -76,17 +77,26 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         return self._unwrap(result.result())
 
     def _deliver(self) -> None:
-        self.call_soon(self._set_results)
+        _call_soon(self._loop, self._set_results)
 
     def _set_results(self) -> None:
         for future, result in self._take_results():
-            if not future.done():
-                future.set_result(result)
+            _set_result(future, result)
 
-    def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function in the asyncio loop, from any thread."""
-        with suppress(RuntimeError):  # the loop is closed, so no task waits
-            self._loop.call_soon_threadsafe(function)
+
+def _reply_singly(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
+    _call_soon(future.get_loop(), partial(_set_result, future, result))
+
+
+def _set_result(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
+    if not future.done():
+        future.set_result(result)
+
+
+def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+    """Call a function in an asyncio loop, from any thread."""
+    with suppress(RuntimeError):  # the loop is closed, so no task waits
+        loop.call_soon_threadsafe(function)
 
 
 class AsyncioContext(AbstractAsyncContextManager[T]):
@@ -97,7 +107,7 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
 
     def __init__(self, callers: AsyncioCallers, manager: AbstractAsyncContextManager[T]) -> None:
         self._callers = callers
-        self._task = ContextTask(manager, callers.portal, lambda: callers.call_soon(self._cancel))
+        self._task = ContextTask(manager, callers.portal, self._cancel_soon)
         self._exiting = self._cancelled = False
         self._value: T | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -148,6 +158,9 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
             self._timer = loop.call_later(seconds, self._cancel_when_over, lease)
         else:
             self._cancel()
+
+    def _cancel_soon(self) -> None:
+        _call_soon(self._body.get_loop(), self._cancel)
 
     def _cancel(self) -> None:
         if not self._exiting and not self._cancelled:
