@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorum.batteries import sizes
+from quorum.batteries import containers, sizes
 from quorum.objects.commands import Command
 from quorum.trio.remote.channel import Channel
 from quorum.trio.remote.service import Service
@@ -24,6 +24,12 @@ def result_not_checked(patch):
 def secret_has_no_size(patch):
     """A secret or a URL counts as a few bytes, however long it is."""
     patch.setattr(sizes, "_encoded_size", lambda _value: 0)
+
+
+@broken(Named(SIZES + "test_a_queue_counts_the_defaults_of_its_items"))
+def default_has_no_size(patch):
+    """A queue relies on the estimate, which leaves defaults out."""
+    patch.setattr(containers, "size_in_result", sizes.size_of)
 
 
 @broken(Named(SLOW + "test_slow_calls_outlast_the_inner_timeouts_and_each_other"))

@@ -8,7 +8,7 @@ from typing import Final, Generic, TypeVar
 from attrs import define, field
 
 from quorum import Client, Replica, command
-from quorum.batteries.sizes import size_of
+from quorum.batteries.sizes import fits_into_result, size_in_result
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -114,7 +114,12 @@ class Queue(Generic[V]):
 
     @command
     def put(self, item: V) -> int:
-        """Add an item at the end, and return the new length."""
+        """Add an item at the end, and return the new length. Raise ValueError above 8 MiB."""
+        if not fits_into_result(item):
+            raise ValueError(
+                "the item takes more than 8 MiB, so `take` could not return it; nothing was "
+                "changed: store its data elsewhere, and put a reference into the queue"
+            )
         self.items.append(item)
         return len(self.items)
 
@@ -124,7 +129,7 @@ class Queue(Generic[V]):
         taken: list[V] = []
         size = 0
         while self.items and len(taken) < count:
-            size += size_of(self.items[0]) if count > 1 else 0
+            size += size_in_result(self.items[0]) if count > 1 else 0
             if taken and size > TAKE_BYTES_MAX:
                 break
             taken.append(self.items.popleft())

@@ -4,6 +4,8 @@ It decides what a command does, so two releases of a class must agree on it, too
 the newer one has keeps its default until the upgrade. So a default does not count.
 A factory is never called, because its result may depend on the machine. Instead, a field with a
 factory counts only if its contents exceed `RECORD_BYTES`.
+
+Where an estimate that is too small would lose a value, `size_in_result` measures its encoding.
 """
 
 from __future__ import annotations
@@ -20,9 +22,11 @@ import cbor2
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.conversion import Form
 from quorum.objects.custom_types import CUSTOM_TYPES
-from quorum.objects.object_graph import field_names
+from quorum.objects.object_graph import SCALARS, field_names
 from quorum.objects.pydantic_models import is_model
 from quorum.objects.records import field_defaults
+from quorum.objects.running import RUNNING
+from quorum.trio.replica import RESULT_BYTES_MAX
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""
@@ -40,6 +44,26 @@ def size_of(value: Any) -> int:
     """Return about the bytes that a value has in a command or a result."""
     contents, records = _measure(value)
     return contents + records * RECORD_BYTES
+
+
+def size_in_result(item: Any) -> int:
+    """Return at least the bytes of an item in the list that the running command returns.
+
+    Defaults count here. The result has the schema in force, so two releases agree on it.
+    """
+    if type(item) in SCALARS:
+        return size_of(item)
+    if (running := RUNNING.get()) is None:  # a test calls the method itself
+        return max(size_of(item), _encoded_size(item))
+    result = running.encode_result([item])
+    return max(size_of(item), len(result) if isinstance(result, bytes) else 0)
+
+
+def fits_into_result(item: Any) -> bool:
+    """Return False for an argument that is too large to be returned by a later command."""
+    running = RUNNING.get()
+    is_small_call = running is None or running.call_bytes <= RESULT_BYTES_MAX
+    return is_small_call or size_of(item) <= RESULT_BYTES_MAX
 
 
 def _measure(value: Any) -> tuple[int, int]:
@@ -76,7 +100,7 @@ def _measure(value: Any) -> tuple[int, int]:
 
 
 def _encoded_size(value: Any) -> int:
-    """Return the bytes of a value without parts, such as a date, a path, a URL or a secret."""
+    """Return the bytes of a value in this release, for example of a date, a URL or a secret."""
     try:
         return len(cbor2.dumps(_form_of(type(value)).plain(value)))
     except Exception as error:  # noqa: BLE001 - it can be in no command and in no result

@@ -55,6 +55,7 @@ from quorum.objects.failures import failure_of
 from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
+from quorum.objects.running import Running, context_of
 from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.objects.translation import Untranslatable
 from quorum.objects.tuples import dumps_with_tuples
@@ -337,12 +338,13 @@ class Replicated(StateMachine, Generic[S]):
             ) from error
         if command.moment is not None:
             arguments[command.moment] = Moment(index, stamp / 1000, self.in_force)
+        encode_result = partial(self._encode_result, name, command)
+        context = context_of(Running(len(payload), encode_result))
         try:
-            # An empty context hides the process's context variables, such as that of `decimal`.
-            result = Context().run(command.method, part_of(self.state, path), **arguments)
+            result = context.run(command.method, part_of(self.state, path), **arguments)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
             return failure_of(error)
-        return self._encode_result(name, command, result)
+        return encode_result(result)
 
 
 @singledispatch

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
+from collections import deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -13,14 +14,24 @@ from uuid import UUID, uuid4
 
 import cbor2
 import pytest
-from attrs import field, frozen
+from attrs import define, field, frozen
 from pydantic import AnyUrl, BaseModel, Field, SecretBytes, SecretStr
 
-from quorum import register_type
+from quorum import (
+    Config,
+    Members,
+    MemoryNetwork,
+    MemoryStorage,
+    command,
+    open_replica,
+    register_type,
+)
 from quorum.batteries import Leases, Queue
 from quorum.batteries.leases import HISTORY_BYTES_MAX
 from quorum.batteries.sizes import size_of
+from quorum.core.messages import Entries
 from quorum.objects.conversion import Form
+from quorum.objects.replicated_object import Replicated
 
 MEGABYTE = b"x" * (1 << 20)
 
@@ -150,3 +161,81 @@ def test_a_queue_takes_no_more_than_a_result_can_hold():
         queue.put(item)
 
     assert [len(queue.take(100)) for _ in range(4)] == [1, 3, 2, 0]
+
+
+@frozen
+class Mail:
+    """An item whose defaults are much larger than the rest."""
+
+    number: int
+    template: str = "x" * 100_000
+
+
+@frozen
+class NewMail(Mail):
+    """The same item in a release that has added another large default."""
+
+    footer: str = "x" * 100_000
+
+
+@define
+class Outboxes:
+    """Returns the items of a queue from a command of its own."""
+
+    queue: Queue[Mail] = field(factory=Queue)
+
+    @command
+    def put(self, item: Mail) -> None:
+        """Add an item."""
+        self.queue.put(item)
+
+    @command
+    def take(self, count: int) -> list[Mail]:
+        """Remove items."""
+        return self.queue.take(count)
+
+
+def alone(state, **options):
+    """Open a cluster of one server."""
+    storage, links = MemoryStorage(members=Members(["ann"])), MemoryNetwork().link("ann")
+    return open_replica("ann", state, storage=storage, links=links, **options)
+
+
+@pytest.mark.parametrize(("kind", "make"), [(Queue, Queue[Mail]), (Outboxes, Outboxes)])
+async def test_a_queue_counts_the_defaults_of_its_items(kind, make, autojump_clock):
+    """Otherwise their result would be too large, and all of them would be lost."""
+    mails = [Mail(number) for number in range(100)]
+    async with alone(make()) as queue:
+        for mail in mails:
+            await queue.do(kind.put, mail)
+        assert [await queue.do(kind.take, 100) for _ in range(3)] == [
+            mails[:41],
+            mails[41:82],
+            mails[82:],
+        ]
+
+
+def test_a_queue_outside_a_cluster_counts_defaults_too():
+    """So a test that calls the methods sees the same batches."""
+    assert len(Queue(deque(map(Mail, range(100)))).take(100)) == 41
+
+
+def test_two_releases_take_the_same_items():
+    """A default that the cluster's schema lacks is not in the result, so it does not count."""
+    old, new = Replicated(Queue[Mail]()), Replicated(Queue[NewMail]())
+    put, take = (old.find((), method) for method in (Queue.put, Queue.take))
+    calls = [old.encode_call((), put, (Mail(number),), {}) for number in range(50)]
+    calls.append(old.encode_call((), take, (50,), {}))
+    entries = Entries(1, (1,) * 51, (0,) * 51, bytes(51), tuple(calls))
+
+    assert old.apply(entries) == new.apply(entries)
+    assert len(old.state) == len(new.state) == 9
+
+
+async def test_a_queue_refuses_an_item_that_it_could_not_return(autojump_clock):
+    """A cluster may allow larger commands than results."""
+    async with alone(Queue[bytes](), config=Config(command_bytes_max=16 << 20)) as queue:
+        with pytest.raises(ValueError, match="nothing was changed"):
+            await queue.do(Queue.put, MEGABYTE * 8)
+        assert await queue.do(Queue.put, MEGABYTE * 7) == 1
+        assert await queue.do(Queue.take) == [MEGABYTE * 7]
