@@ -46,6 +46,7 @@ from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, 
 from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import Unavailable
+from catalog.rpc.connections import Connections
 from catalog.rpc.forward import LocalServer, ServerRoute
 from catalog.rpc.network import Network
 from catalog.rpc.request import answers
@@ -154,7 +155,9 @@ class Membership:
             with trio.move_on_after(REMOVAL_SECONDS_MAX):
                 await wait_removed(self.config.name, self.agents, self.network.connections)
 
-    def route(self, local: Callable[[], LocalServer | str], random: Random) -> ServerRoute:
+    def route(
+        self, local: Callable[[], LocalServer | str], connections: Connections, random: Random
+    ) -> ServerRoute:
         """Return the route of this server; `local` returns it, or else what it waits for."""
         return ServerRoute(
             self.network.connections,

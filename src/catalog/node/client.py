@@ -72,10 +72,15 @@ class Registry(ABC):
         return Scoped(self, acl_token=secret)
 
     async def do(self, command: Command[T]) -> T:
-        """Have the leader append a command to the log; return its result once it is applied.
+        """Apply a command exactly once, also if the leader changes, and return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
 
         Raises:
             Refused: the command refused to run, and nothing changed.
+            Unavailable: no leader was reached, and nothing was written.
+            Indeterminate: it was sent, and no leader told its outcome in three times `hold`.
+            AppliedWithoutResult: it was applied, but its result is too large or of a wrong type.
 
         """
         result: T = (await self.ask(Write(command))).result()
@@ -108,8 +113,9 @@ class Registry(ABC):
         lost connection it continues with another server, without a gap; until then `view` still
         answers, and `age` says how old it is. No block is needed for the changes alone.
 
-        The iterator raises `PermissionDenied`, or `ValueError` if the servers have no such table or
-        index. The subscription keeps trying after both.
+        The iterator raises each error that is not an outage: `PermissionDenied`, `ValueError` if
+        the servers have no such table or index, or `ProtocolError` if the rows are too large for a
+        message. The subscription keeps trying after them.
         """
         one = TableSubscription(table, index, value, self._transport, random=self.random)
         return Subscribing(one, self.nursery)

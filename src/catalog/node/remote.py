@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from catalog.cluster.leader_watch import LeaderWatch
 from catalog.cluster.requests import Info, MemberHealth, Members, Role
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust
@@ -25,8 +26,10 @@ from catalog.node.client import Registry
 from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import SocketConnections, open_connections
 from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
-from catalog.rpc.request import Answerer, Request
+from catalog.rpc.request import Answerer, Handler, Request
 from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.write import Write
+from catalog.store.writer import Writer
 from quorumkit.addresses import Address, address_list
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
@@ -67,19 +70,23 @@ class RemoteRegistry(Registry):
         self._address = home
         self._has_others = bool(others)
         self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
+        watch = LeaderWatch(connections, lambda: self._servers)
+        nursery.start_soon(watch.run)
         self._anyone = Forwarder(
-            connections,
+            watch,
             lambda: list(dict.fromkeys([home, *self._servers, *others])),
             hold=hold,
             random=self.random,
         )
+        self._writer = Writer(self._anyone.ask, hold=hold, random=self.random)
 
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
         if self._token and not request.acl_token:
             request = evolve_unchecked(request, acl_token=self._token)
         route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
-        answer: T = unpacked(await route.ask(request))
+        send: Handler = self._writer.write if isinstance(request, Write) else route.ask
+        answer: T = unpacked(await send(request))
         return answer
 
     async def watch_agent(self) -> None:

@@ -23,6 +23,7 @@ from attrs import evolve
 import quorum
 from catalog.cluster.keyring import change_keys
 from catalog.cluster.leader_hint import LeaderHint
+from catalog.cluster.leader_watch import LeaderWatch
 from catalog.cluster.membership import Membership
 from catalog.cluster.operator import Peers
 from catalog.cluster.requests import (
@@ -48,10 +49,12 @@ from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
 from catalog.rpc.network import Network
-from catalog.rpc.request import Request, answered_by, answers, handlers_of
+from catalog.rpc.request import Handler, Request, answered_by, answers, handlers_of
 from catalog.statistics import NodeStatistics
 from catalog.store.query import Query
 from catalog.store.schema import Declarations
+from catalog.store.write import Write
+from catalog.store.writer import Writer
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
 
@@ -115,6 +118,7 @@ class RunningNode(BaseNode):
             self._parts.append(construct(self))
         self.guard = guard_of(self._parts, required=config.acl.enabled)
         self._server_task = ServerTask(self, membership, self._parts, server)
+        self._watch = LeaderWatch(network.connections, lambda: self.agents.servers.values())
         self._wan = self._route_to_wan()
         self._shared_reads = SharedReads(self.relay, nursery)
         alone = OnlyDatacenter(config.datacenter) if config.serverless else None
@@ -125,18 +129,23 @@ class RunningNode(BaseNode):
             servers=self._route_to_servers(),
             wan=self._wan,
             kinds=self.requests,
-            middleware=[part.middleware for part in self._parts],
+            middleware=[*(part.middleware for part in self._parts), self._in_session],
             audited=config.acl.enabled and config.acl.audit_log is not None,
         )
+
+    def _in_session(self, kind: type[Request[Any]], route: Handler) -> Handler:
+        if kind is not Write or self.config.serverless:
+            return route
+        return Writer(route, hold=self.config.hold, random=self.random).write
 
     def _route_to_servers(self) -> Route:
         agents, connections = self.agents, self._network.connections
         if self.config.serverless:
             return NoRoute()
         if self.config.server:
-            return self._membership.route(lambda: self._server_task.state, self.random)
+            return self._membership.route(lambda: self._server_task.state, self._watch, self.random)
         return Forwarder(
-            connections,
+            self._watch,
             lambda: shuffled(agents.servers.values(), self.random),
             hint=LeaderHint(connections).for_write,
             hold=self.config.hold,
@@ -162,6 +171,7 @@ class RunningNode(BaseNode):
         nursery, dispatcher, pool = self.nursery, self._dispatcher, self.pool
         for part in self._parts:
             nursery.start_soon(part.run)
+        nursery.start_soon(self._watch.run)
         nursery.start_soon(self._network.serve, dispatcher.answer, self.requests)
         if pool is not None:
             nursery.start_soon(pool.network.serve, dispatcher.answer_remote, self.requests)

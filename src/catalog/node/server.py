@@ -24,7 +24,7 @@ from catalog.node.base import BaseNode
 from catalog.node.part import Part, guard_of, protected_handlers, require_part
 from catalog.rpc.request import answered_by, handlers_of
 from catalog.store.command import Applied, Command
-from catalog.store.machine import StoreMachine
+from catalog.store.machine import machine_of
 from catalog.store.query import Query
 from catalog.store.replica import Replica
 from catalog.store.store import ReplicatedStore
@@ -235,7 +235,7 @@ class ServerTask:
         try:
             async with quorum.open_server(
                 node.name,
-                StoreMachine(db),
+                machine_of(db),
                 storage=setup.storage,
                 links=setup.links,
                 config=node.config.raft,

@@ -12,6 +12,7 @@ from typing import Final
 
 from catalog.errors import (
     AccessDisabled,
+    AppliedWithoutResult,
     CatalogError,
     Indeterminate,
     NoLeader,
@@ -25,6 +26,8 @@ from catalog.errors import (
     TokenNotFound,
     Unavailable,
 )
+from catalog.rpc.outcome import Applied, Refused, refusal_code
+from quorum.errors import SessionExpired
 
 
 class NotLeading(NoLeader):
@@ -55,6 +58,8 @@ CODES: Final[Mapping[str, type[Exception]]] = {
     "busy": Overloaded,
     "unavailable": Unavailable,
     "indeterminate": Indeterminate,
+    "without-result": AppliedWithoutResult,
+    "session-expired": SessionExpired,
     "not-registered": NotRegistered,
     "no-token": TokenNotFound,
     "denied": PermissionDenied,
@@ -65,10 +70,14 @@ CODES: Final[Mapping[str, type[Exception]]] = {
     "failed": CatalogError,
 }
 """The most specific classes come first. A code never changes its meaning."""
+REFUSED: Final = "refused:"
+"""The beginning of the code of `Refused`; the code of the refusal follows."""
 
 
 def fault_of(error: Exception) -> tuple[str, str]:
     """Return the code and the sentence of an error; raise `LookupError` if it has no code."""
+    if isinstance(error, Refused):
+        return f"{REFUSED}{error.applied.refusal}", str(error)
     for code, cls in CODES.items():
         if isinstance(error, cls):
             return code, str(error)
@@ -77,4 +86,6 @@ def fault_of(error: Exception) -> tuple[str, str]:
 
 def raised(code: str, text: str) -> Exception:
     """Return the error for a code and a sentence."""
+    if code.startswith(REFUSED):
+        return Refused(Applied(0, refusal_code(code.removeprefix(REFUSED)), text))
     return CODES.get(code, CatalogError)(text)

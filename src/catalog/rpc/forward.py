@@ -6,6 +6,7 @@ others forward each request to some server, and stay with it while it answers (`
 An election takes a moment. Until it is over requests are held: they are tried again until one
 succeeds or the time is up (`RetryBudget`; Consul's `rpc_hold_timeout`). A request whose outcome
 is unknown is only sent again if it is `REPEATABLE`; otherwise the caller gets `Indeterminate`.
+The sender of a command then repeats it in its session; see `catalog.store.writer`.
 """
 
 from __future__ import annotations

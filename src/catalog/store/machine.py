@@ -3,11 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import Context
+from typing import Any, Final
 
-from catalog.store.command import Applied
+from catalog.rpc.codec import MESSAGE_BYTES_MAX, dumps
+from catalog.store.command import Applied, Command
 from catalog.store.snapshot import HEADER
 from catalog.store.store import ReplicatedStore
-from quorum import Entries, StateMachine
+from catalog.store.write import AppliedFormat
+from quorum import Entries, Sessions, StateMachine
+from quorum.machine.local_errors import raise_if_local
+from quorum.machine.state_machine import WithoutResult
+
+WINDOW_MAX: Final = 1024  # part of the replicated behaviour: it must not change
+"""The number of commands that one agent or client may have under way; further ones wait."""
+
+
+def machine_of(db: ReplicatedStore) -> StateMachine:
+    """Return the state machine of a server: the store, with sessions for the senders of commands."""
+    result_bytes_max = MESSAGE_BYTES_MAX + 16  # with the head of a CBOR value
+    return Sessions(StoreMachine(db), window_max=WINDOW_MAX, result_bytes_max=result_bytes_max)
+
+
+def _encoded(command: Command[Any], outcome: Applied) -> bytes | WithoutResult:
+    try:
+        return dumps(outcome, AppliedFormat(command))
+    except Exception as error:  # noqa: BLE001 - the classes of a result are the user's code
+        raise_if_local(error)
+        why = str(error).partition("; nothing")[0]
+        return WithoutResult(
+            f"the command {type(command).__name__} was applied in entry {outcome.index}, but its "
+            f"result cannot be sent ({why}); do not repeat it: read its effect from the state"
+        )
 
 
 class StoreMachine(StateMachine):
@@ -25,9 +52,11 @@ class StoreMachine(StateMachine):
     def __init__(self, db: ReplicatedStore) -> None:
         self._db = db
 
-    def apply(self, entries: Entries) -> Sequence[Applied]:
-        """See `ReplicatedStore.apply`."""
-        return self._db.apply(entries)
+    def apply(self, entries: Entries) -> Sequence[bytes | WithoutResult]:
+        """Apply entries, and return their outcomes in the encoding in which sessions keep them."""
+        outcomes = self._db.apply(entries)
+        pairs = zip(self._db.last_commands, outcomes, strict=True)
+        return [Context().run(_encoded, command, outcome) for command, outcome in pairs]
 
     def snapshot(self) -> Iterator[bytes]:
         """See `ReplicatedStore.snapshot`."""
@@ -39,7 +68,7 @@ class StoreMachine(StateMachine):
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `ReplicatedStore.restore_chunks`."""
-        return self._db.restore_chunks(chunks)
+        return Context().run(self._db.restore_chunks, chunks)
 
     def state_digest(self) -> bytes | Iterator[bytes]:
         """See `ReplicatedStore.state_digest`."""

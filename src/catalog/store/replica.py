@@ -12,20 +12,24 @@ until it has caught up once. Neither does one whose state differs from that of t
 from __future__ import annotations
 
 import logging
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import trio
 
+from catalog.rpc.codec import Packed
 from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.query import Query, Reply
 from catalog.store.store import Found, ReplicatedStore
 from catalog.store.versions import RaiseVersions, describe, higher
-from catalog.store.write import Write, encode
+from catalog.store.write import OPEN_SESSION, AppliedFormat, Opened, Write, encode, outcome_of
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
+from quorum.machine.session_requests import SECRET_IDS, open_request
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -39,6 +43,8 @@ CommonVersions: TypeAlias = Callable[[Iterable[str]], Mapping[str, int]]
 
 CONFIRM_SECONDS: Final = 1.0
 """Interval of the barriers that keep `age` low."""
+SLOW_SECONDS: Final = 0.25
+"""A query that takes longer gets a warning in the log."""
 GROUP_SECONDS_MAX: Final = 0.01
 """A write waits up to this time for the previous ones to commit, so that it can share a round."""
 
@@ -56,6 +62,7 @@ class Replica:
         self.epoch = epoch
         self._confirmed = -inf
         """The last time at which the replica was known to be current."""
+        self._slow: set[type] = set()
         self._proposing = 0
         self._next_group = trio.lowlevel.ParkingLot()
 
@@ -104,7 +111,7 @@ class Replica:
             await self._wait_for_group()
         self._proposing += 1
         try:
-            return await self._append(request.entry.data)
+            return await self._append(request.entry.data, request.envelope)
         finally:
             self._proposing -= 1
             if not self._proposing:
@@ -125,7 +132,7 @@ class Replica:
         """Append a command of this server's own, which may be `internal`, to the log."""
         return await self._append(encode(command))
 
-    async def _append(self, payload: bytes) -> Applied:
+    async def _append(self, payload: bytes, envelope: bytes = b"") -> Applied:
         """Append an entry, if all servers can apply it: any other would stop them."""
         store = self.store
         command = store.schema.decode(payload)
@@ -137,12 +144,16 @@ class Replica:
                 f"nothing changed: upgrade or remove the other servers, then send it again"
             )
             return Applied(store.applied, Refusal.TOO_NEW, text)
+        if envelope == OPEN_SESSION:
+            # With access control, nobody may guess the session of another sender.
+            opened = await self.server.propose(open_request(session=secrets.choice(SECRET_IDS)))
+            return Opened(0, session=tuple(opened))
         store.decoded[payload] = command
         try:
-            applied: Applied = await self.server.propose(payload)
+            data = await self.server.propose(envelope + payload)
         finally:
             store.decoded.pop(payload, None)
-        return applied
+        return outcome_of(Packed(data, AppliedFormat(command)))
 
     async def _still_lacking(self, command: Command[Any]) -> dict[str, int]:
         """Raise the versions if possible; return those that a command lacks even then."""
@@ -192,13 +203,27 @@ class Replica:
     async def read(self, read: Query[T]) -> Reply[T]:
         """Read the replica, and wait for a change if the request asks for that."""
         age = await self._prepare(read.consistency, read.max_stale)
-        found = self.store.find(read)
+        found = self._find(read)
         if read.after is not None and found[1] <= read.after:
             with trio.move_on_after(read.wait):
                 found = await self._wait_above(read, read.after, found)
             age = self.age
         value, index, _ = found
         return Reply(value, index, age, known_leader=self.server.leader is not None)
+
+    def _find(self, read: Query[T]) -> Found[T]:
+        """Run a query; warn once of each class of queries that keeps the server from its work."""
+        began = perf_counter()
+        found = self.store.find(read)
+        if (seconds := perf_counter() - began) > SLOW_SECONDS and type(read) not in self._slow:
+            self._slow.add(type(read))
+            log.warning(
+                "the query %s took %.1f s, in which this server did nothing else; that can cause "
+                "elections: give its table an index, or return fewer rows",
+                type(read).__name__,
+                seconds,
+            )
+        return found
 
     async def _wait_above(self, read: Query[T], after: int, found: Found[T]) -> Found[T]:
         """Return what a read finds once its index is above `after`, or may have gone back."""
@@ -208,7 +233,7 @@ class Replica:
         while found[1] <= after and self.store.restored == restored:
             await self.store.wait_change(*found[2])
             await take_turn()
-            found = self.store.find(read)
+            found = self._find(read)
         return found
 
     async def _is_unknown(self, index: int) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextvars import Context
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -20,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from catalog.errors import ProtocolError
 from catalog.rpc.codec import Encoded
 from catalog.rpc.needs import UNRESTRICTED
-from catalog.store.command import Applied, Command, Refusal, Refuse
+from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
 from catalog.store.query import Query
 from catalog.store.schema import Declarations, Schema, check_result
@@ -60,6 +61,8 @@ class ReplicatedStore(Store):
         super().__init__(schema.tables, schema.supported, schema.owners)
         self.decoded: dict[bytes, Command[Any]] = {}
         """The commands that this server proposes now, by payload; it has decoded them already."""
+        self.last_commands: list[Command[Any]] = []
+        """The commands of the last call of `apply`."""
         self._changed: dict[Topic, None] = {}
         self._set_contents({table: table.create(self, table) for table in self.tables.values()})
         self._set_versions({})
@@ -75,6 +78,8 @@ class ReplicatedStore(Store):
             if value is not None:
                 check_result(query, value)
             return value, max(reads.values()) if reads else 0, tuple(reads)
+        except Refuse as refusal:
+            raise Refused(Applied(self.applied, refusal.code, refusal.detail)) from None
         finally:
             self.reads, self.caller = None, UNRESTRICTED
 
@@ -101,16 +106,18 @@ class ReplicatedStore(Store):
             MachineTooOld: this server does not know a command, or a version of a feature.
 
         """
-        outcomes = []
+        outcomes, self.last_commands = [], []
         rows = zip(entries.terms, entries.stamps, entries.payloads, strict=True)
         self._writable = True
         try:
             for index, (term, stamp, payload) in enumerate(rows, entries.first):
-                command = self._decode(payload, index)
+                context = Context()  # a change of `decimal`'s precision must not outlast its entry
+                command = context.run(self._decode, payload, index)
+                self.last_commands.append(command)
                 self.commands = parts_of(command)
                 self.applied, self.term = index, term
                 self.clock = max(self.clock, stamp + self.clock_lead)
-                outcomes.append(self._apply(command))
+                outcomes.append(context.run(self._apply, command))
         finally:
             self._writable, self.commands = False, ()
         changed, self._changed = self._changed, {}

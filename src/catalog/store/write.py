@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
 from attrs import define, field, frozen
 
-from catalog.errors import PermissionDenied, ProtocolError
+from catalog.errors import AppliedWithoutResult, PermissionDenied, ProtocolError
 from catalog.rpc.codec import (
     COMMAND_BYTES_MAX,
     Encoded,
@@ -23,13 +23,17 @@ from catalog.rpc.codec import (
     structure,
     tag_of,
     tagged,
+    unpacked,
     unstructure,
 )
 from catalog.rpc.needs import Need
+from catalog.rpc.outcome import Applied, Refusal, refusal_code
 from catalog.rpc.request import Answerer, Handler, Request, request
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.command import Applied, Command, Refusal, refusal_code
+from catalog.store.command import Command
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
+from quorum.machine.session_requests import HEADER_BYTES, open_request, parse
+from quorum.machine.session_requests import Request as SessionRequest
 
 COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
 
@@ -90,6 +94,29 @@ def encode(command: Command[Any]) -> bytes:
     return dumps(command, _FOR_ENCODING, bytes_max=COMMAND_BYTES_MAX)
 
 
+OPEN_SESSION: Final = open_request()
+"""The envelope of a `Write` whose sender has no session yet."""
+
+
+@frozen
+class Opened(Applied):
+    """The answer to `OPEN_SESSION`. The command was permitted, and was not yet applied."""
+
+    session: tuple[int, ...] = ()
+    """The ID, the time to live and the window of the new session."""
+
+
+def outcome_of(answer: Any) -> Applied:
+    """Decode the answer to a `Write`; raise `AppliedWithoutResult` if that is impossible."""
+    try:
+        applied: Applied = unpacked(answer)
+    except ProtocolError as error:
+        raise AppliedWithoutResult(
+            f"the command was applied, but its result cannot be read ({error}); do not repeat it"
+        ) from error
+    return applied
+
+
 @define
 class AppliedFormat(Format):
     """The format of `Applied`, whose values have the types that the command declares."""
@@ -100,11 +127,15 @@ class AppliedFormat(Format):
 
     def unstructure(self, applied: Applied) -> Any:
         """See `Format.unstructure`."""
+        if isinstance(applied, Opened):
+            return {"session": applied.session}
         return _plain_outcome(applied, self.command)
 
     def structure(self, plain: Any, *, validate: bool) -> Applied:
         """See `Format.structure`."""
-        return _outcome_of(plain, self.command, validate=validate)
+        if isinstance(plain, dict):
+            return Opened(0, session=tuple(plain["session"]))
+        return _read_outcome(plain, self.command, validate=validate)
 
 
 def _plain_outcome(applied: Applied, command: Command[Any] | None) -> Any:
@@ -116,12 +147,14 @@ def _plain_outcome(applied: Applied, command: Command[Any] | None) -> Any:
     return [applied.index, applied.refusal, applied.detail, parts, value]
 
 
-def _outcome_of(plain: Any, command: Command[Any] | None, *, validate: bool) -> Applied:
+def _read_outcome(plain: Any, command: Command[Any] | None, *, validate: bool) -> Applied:
     index, refusal, detail, parts, value = plain
     if value is not None:
         value = structure(value, Any if command is None else command.RESULT, validate=validate)
     if parts:
-        parts = map(partial(_outcome_of, validate=validate), parts, _parts_if_known(command))
+        if command is not None and len(parts) != len(parts_of(command)):
+            raise ValueError("the token permitted other parts when the batch was first sent")
+        parts = map(partial(_read_outcome, validate=validate), parts, _parts_if_known(command))
     return Applied(index, refusal and refusal_code(refusal), detail, tuple(parts), value)
 
 
@@ -131,6 +164,14 @@ def _parts_if_known(command: Command[Any] | None) -> Iterable[Command[Any] | Non
 
 def _encoded(command: Command[Any] | Encoded) -> Encoded:
     return command if isinstance(command, Encoded) else Encoded(encode(command), command)
+
+
+def _check_envelope(_request: object, _field: object, envelope: bytes) -> None:
+    """Refuse anything but a header: further bytes would enter the log without any check."""
+    if envelope not in (b"", OPEN_SESSION) and not (
+        len(envelope) == HEADER_BYTES and parse(envelope)[0] is SessionRequest.COMMAND
+    ):
+        raise ValueError("the envelope is not that of a command in a session")
 
 
 @request(Answerer.LEADER, repeatable=False)
@@ -146,6 +187,8 @@ class Write(Request[Applied]):
     __match_args__ = ("command",)
 
     entry: Encoded = field(converter=_encoded)
+    envelope: bytes = field(default=b"", kw_only=True, repr=False, validator=_check_envelope)
+    """The command's place in the session of its sender; `catalog.store.writer` sets it."""
 
     @property
     def command(self) -> Any:
@@ -172,6 +215,8 @@ class Write(Request[Applied]):
         if isinstance(command, Batch) and not all(denials):
             rest = [one for one, error in zip(command.commands, denials, strict=True) if not error]
             done = await handler(evolve_unchecked(self, entry=Write(Batch(rest)).entry))
+            if isinstance(done, Opened):
+                return done
         # If the rest was refused as a whole, it has no parts.
         answers, otherwise = iter(done.parts), evolve_unchecked(done, parts=())
         parts = tuple(

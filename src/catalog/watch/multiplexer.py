@@ -14,8 +14,13 @@ from uuid import uuid4
 import trio
 from attrs import define, field
 
-from catalog.errors import CatalogError, PermissionDenied, ServersNeeded, Unavailable
-from catalog.limits import DURATION_SECONDS_MAX
+from catalog.errors import (
+    CatalogError,
+    Indeterminate,
+    ProtocolError,
+    Unavailable,
+)
+from catalog.limits import DURATION_SECONDS_MAX, INTERVAL_SECONDS_MIN
 from catalog.rpc.codec import unpacked
 from catalog.rpc.errors import raised
 from catalog.rpc.request import Ask
@@ -91,7 +96,11 @@ class Multiplexer:
         if session is None or session.ended:
             session = self._session = WatchSession(self._ask)
             self._nursery.start_soon(session.run)
-        await session.follow(request, receiver)
+        try:
+            await session.follow(request, receiver)
+        except ProtocolError:  # it may be another subscription whose rows cannot be sent
+            alone = evolve_unchecked(request, wait=INTERVAL_SECONDS_MIN)
+            await Direct(self._ask).follow(alone, receiver)
 
     def current(self, receiver: Receiver) -> float:
         """See `Transport.current`."""
@@ -178,9 +187,8 @@ class WatchSession:
                 nursery.cancel_scope.cancel()
         except* CatalogError as group:
             cause = first_error(group)
-            if isinstance(cause, PermissionDenied | ServersNeeded):
-                error = cause
-            else:
+            error = cause
+            if isinstance(cause, Unavailable | Indeterminate):
                 error = Unavailable(f"the server that has the subscriptions was lost: {cause}")
         finally:
             self.ended = True

@@ -25,11 +25,11 @@ import trio
 
 from catalog.errors import (
     CatalogError,
+    Indeterminate,
     NoPath,
     OutOfStep,
-    PermissionDenied,
     ProtocolError,
-    ServersNeeded,
+    Unavailable,
 )
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.store.changes import RowChange
@@ -182,7 +182,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
             elif isinstance(error, NoPath) and not self.known and not self._has_warned:
                 self._has_warned = True  # the name of the data centre may be misspelt
                 log.warning("the %s waits for its data centre: %s", self, error)
-            if isinstance(error, PermissionDenied | ServersNeeded | ValueError):
+            if not isinstance(error, Unavailable | Indeterminate | OutOfStep):  # these pass
                 self._refusal = error
                 self._wakeup.set()
             self.connected = False

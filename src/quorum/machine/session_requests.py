@@ -22,6 +22,9 @@ MAGIC: Final = b"\xffqs\x01"
 UINT_MAX: Final = (1 << 64) - 1
 """The highest session, sequence number and time to live."""
 
+SECRET_IDS: Final = range(1 << 62, 1 << 63)
+"""The IDs that an OPEN may ask for; no log is that long."""
+
 _HEADER = struct.Struct("<4sBQQQ")
 _TTL = struct.Struct("<Q")
 
@@ -38,13 +41,14 @@ class Request(IntEnum):
     CLOSE = 4
 
 
-def open_request(ttl_ms: int = 0) -> bytes:
+def open_request(ttl_ms: int = 0, session: int = 0) -> bytes:
     """Encode a request to open a session with this TTL; 0 requests the maximum.
 
     Answered by (session, ttl_ms, window): its id, its time to live, and how far sequence numbers
-    may run ahead of `below`.
+    may run ahead of `below`. The ID is the index of the entry, unless `session` gives a random one
+    from `SECRET_IDS`, which keeps clients that distrust each other out of each other's sessions.
     """
-    return _header(Request.OPEN, 0, 0, 0) + _TTL.pack(ttl_ms)
+    return _header(Request.OPEN, session, 0, 0) + _TTL.pack(ttl_ms)
 
 
 def keep_alive_request(session: int, below: int) -> bytes:
@@ -80,7 +84,8 @@ def parse(data: bytes) -> tuple[Request, int, int, int]:
     payload = len(data) - HEADER_BYTES
     match kind:
         case Request.OPEN:
-            sound = payload == _TTL.size and not (session or sequence or below)
+            sound = payload == _TTL.size and not (sequence or below)
+            sound = sound and (not session or session in SECRET_IDS)
         case Request.KEEP_ALIVE:
             sound = bool(session and not sequence and below and not payload)
         case Request.CLOSE:

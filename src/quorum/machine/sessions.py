@@ -383,7 +383,7 @@ class Sessions(StateMachine):
         except ValueError as error:
             return partial(Failed, f"this envelope is invalid, nothing was applied: {error}")
         if request is Request.OPEN:
-            return self._open(index, parse_ttl(envelope))
+            return self._open(key or index, parse_ttl(envelope))
         if request is Request.CLOSE:
             self._end(key)
             return _nothing
@@ -416,6 +416,8 @@ class Sessions(StateMachine):
         return kept
 
     def _open(self, index: Index, ttl_ms: int) -> _DirectReply:
+        if index in self._sessions:
+            return partial(Failed, "a session with this ID is open; no other was opened")
         if len(self._sessions) == self._limits.sessions_max:
             self._end(next(iter(self._sessions)))
         ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)

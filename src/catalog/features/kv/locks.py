@@ -54,7 +54,7 @@ from catalog.features.sessions.table import (
 )
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Ask, Consistency
-from catalog.store.command import Applied, Refusal, Refused
+from catalog.store.command import Applied, Refused
 from catalog.store.query import Query
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
@@ -211,17 +211,10 @@ class LiveSession(Lease):
         """
         pause = self._client.pauses()
         give_up = trio.current_time() + SETTLE_SECONDS
-        repeated = False
         while True:
             self._alive_until = trio.current_time() + self._ttl
-            try:
-                applied = await self._client.ask(Write(CreateSession(self.session)))
-            except Indeterminate:
-                if repeated:
-                    raise
-                repeated = True
-                continue
-            if applied.ok or (repeated and applied.refusal == Refusal.ID_TAKEN):
+            applied = await self._client.ask(Write(CreateSession(self.session)))
+            if applied.ok:
                 return
             if applied.refusal not in TEMPORARY or trio.current_time() >= give_up:
                 raise Refused(applied)

@@ -1,0 +1,103 @@
+"""Ends the wait for a server that the cluster has left behind.
+
+A machine that loses its network closes no connection. The other servers elect a new leader within a
+second or two, but the connection would take ten seconds to end. So when an answer is late, the
+servers are asked who leads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from math import inf
+from typing import Any, Final
+
+import trio
+
+from catalog.cluster.requests import AgentInfo, Info, Role
+from catalog.errors import CatalogError
+from catalog.rpc.codec import Packed
+from catalog.rpc.connections import DOUBT_SECONDS, Connections
+from catalog.rpc.errors import ConnectionLost
+from catalog.rpc.forward import MARGIN_SECONDS
+from catalog.rpc.request import Answerer, Request
+from quorumkit.addresses import Address, format_address
+
+LATE_SECONDS: Final = 0.5
+"""After this time an answer is late. It is also the interval at which the servers are asked."""
+SILENT_SECONDS: Final = 1.0
+"""A server that has not said by then who leads counts as knowing no leader."""
+
+
+class LeaderWatch(Connections):
+    """Connections on which no request waits for a server that is cut off from a working cluster.
+
+    Such a request raises `ConnectionLost`, so its sender repeats it at another server if it may.
+    """
+
+    def __init__(self, connections: Connections, servers: Callable[[], Iterable[Address]]) -> None:
+        self._connections = connections
+        self._servers = servers
+        self._waiting: dict[trio.CancelScope, tuple[Address, float]] = {}
+        """The requests under way, each with its agent and the time at which it is late."""
+        self._in_use = trio.Event()
+        self._abandoned: tuple[Address | None, float] = None, -inf
+        """The server that was last left behind, and until when others are preferred to it."""
+
+    async def fetch(
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
+    ) -> Packed:
+        """See `Connections.fetch`."""
+        fetch = self._connections.fetch
+        if request.wait_seconds or request.datacenter or request.ANSWERER is Answerer.AGENT:
+            return await fetch(address, request, no_forward=no_forward, timeout=timeout)
+        with trio.CancelScope() as scope:
+            self._waiting[scope] = address, trio.current_time() + LATE_SECONDS
+            self._in_use.set()
+            try:
+                return await fetch(address, request, no_forward=no_forward, timeout=timeout)
+            finally:
+                del self._waiting[scope]
+        raise ConnectionLost(
+            f"the server at {format_address(address)} has lost contact with the others before it "
+            f"answered: what was asked may have been done or not"
+        )
+
+    def in_doubt(self, address: Address) -> bool:
+        """See `Connections.in_doubt`."""
+        abandoned, until = self._abandoned
+        is_recent = address == abandoned and trio.current_time() < until
+        return is_recent or self._connections.in_doubt(address)
+
+    async def run(self) -> None:
+        """Look after late requests, until cancelled."""
+        while True:
+            if not self._waiting:
+                self._in_use = trio.Event()
+                await self._in_use.wait()
+            await trio.sleep(LATE_SECONDS)
+            now = trio.current_time()
+            for address in sorted({to for to, late in self._waiting.values() if late <= now}):
+                if await self._is_left_behind(address):
+                    self._abandon(address)
+
+    def _abandon(self, address: Address) -> None:
+        self._abandoned = address, trio.current_time() + DOUBT_SECONDS
+        for scope, (to, _) in self._waiting.items():
+            if to == address:
+                scope.cancel()
+
+    async def _is_left_behind(self, address: Address) -> bool:
+        """Return true if a server knows no leader or is silent, while another server leads."""
+        info = await self._ask(address)
+        if info is not None and (info.leader or info.agent is not Role.SERVER):
+            return False
+        for other in [one for one in self._servers() if one != address]:
+            if (info := await self._ask(other)) is not None and info.leader:
+                return info.peers.get(info.leader) != format_address(address)
+        return False
+
+    async def _ask(self, address: Address) -> AgentInfo | None:
+        with trio.move_on_after(SILENT_SECONDS), suppress(CatalogError):
+            return await self._connections.call(address, Info(), timeout=MARGIN_SECONDS)
+        return None
