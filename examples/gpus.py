@@ -1,6 +1,7 @@
 """A registry of GPU workers: python gpus.py NAME BIND SEED [MODEL]; without a model, a server."""
 
 import sys
+from contextlib import suppress
 
 import trio
 from attrs import evolve, frozen
@@ -18,7 +19,10 @@ class Worker:
     job: str = ""
 
 
-WORKERS = Table("workers", Worker, "name", {"free": lambda one: [] if one.job else [one.model]})
+WORKERS = Table(
+    "workers", Worker, "name", {"free": lambda one: [] if one.job else [one.model]}, ttl=10
+)
+"""A worker is removed ten seconds after its last renewal."""
 
 
 @frozen
@@ -45,16 +49,6 @@ class Claim(Command[Worker]):
 
 
 @frozen
-class Remove(Command[None]):
-    """Remove a worker."""
-
-    name: str
-
-    def apply(self, db: Store) -> None:
-        db[WORKERS].delete(self.name)
-
-
-@frozen
 class Workers(Query[tuple[Worker, ...]]):
     """Return all workers, or the free ones of a model."""
 
@@ -64,16 +58,16 @@ class Workers(Query[tuple[Worker, ...]]):
         return db[WORKERS].where("free", self.free) if self.free else db[WORKERS].all()
 
 
-async def remove_failed(leader: catalog.RunningServer) -> float:
-    """Remove the workers that gossip reports as failed or left; look again in a minute."""
-    gone = {member.name for member in await leader.members() if not member.health.alive}
-    for worker in await leader.read(Workers()):
-        if worker.name in gone:
-            await leader.do(Remove(worker.name))
-    return 60.0
+GPUS = Feature("gpus", [WORKERS], [Offer, Claim], [Workers])
 
 
-GPUS = Feature("gpus", [WORKERS], [Offer, Claim, Remove], [Workers], on_leader=[remove_failed])
+async def stay_listed(node: catalog.Registry, worker: Worker) -> None:
+    """Renew the worker's row, and write it again if it has expired."""
+    while True:
+        with suppress(catalog.Unavailable, catalog.Indeterminate):
+            if not await node.renew(WORKERS, worker.name):
+                await node.do(Offer(worker))
+        await trio.sleep(2)
 
 
 async def main(name: str, bind: str, seed: str, model: str = "") -> None:
@@ -81,11 +75,11 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
     config = catalog.AgentConfig(name, bind=bind, join=[seed], retry_join=60.0)
     if not model:
         config = evolve(config, server=True, bootstrap_expect=3, data_dir=name)
-    async with catalog.open_node(config, GPUS) as node:
+    async with catalog.open_node(config, GPUS) as node, trio.open_nursery() as nursery:
+        if model:
+            nursery.start_soon(stay_listed, node, Worker(name, model))
         async for workers in node.watch(Workers()):
             print(workers, flush=True)
-            if model and all(worker.name != name for worker in workers):
-                await node.do(Offer(Worker(name, model)))
 
 
 if __name__ == "__main__":

@@ -99,7 +99,7 @@ with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PRO
 
 @pytest.mark.long
 def test_a_lease_ends_in_a_quiet_cluster():
-    """No other command advances the clock. The trigger ends the lease of a removed backend."""
+    """Its backend goes with it, and the other trigger ends the lease of a removed backend."""
     program = """
 import trio.testing
 from backends import *
@@ -111,7 +111,7 @@ async def main():
         node = await cluster.leader()
         for name, seconds in ("a", 5), ("b", 60), ("c", 60):
             await node.do(Add(Backend(name, "shop", "10.0.1.1", 8000)))
-            await node.do(Renew(name, seconds))
+            await node.do(Grant(Lease(name, seconds)))
         await node.do(Remove("c"))
         await trio.sleep(7)
         print(*[backend.name for backend in await node.read(Backends("shop"))])

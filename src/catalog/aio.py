@@ -110,6 +110,10 @@ class Registry(Facade[AsyncioCallers, R]):
         """See `catalog.Registry.do`."""
         return await self.callers.run(lambda: self.inner.do(command))
 
+    async def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
+        """See `catalog.Registry.renew`."""
+        return await self.callers.run(lambda: self.inner.renew(table, key), writes=False)
+
     async def read(self, query: Query[T]) -> T:
         """See `catalog.Registry.read`."""
         return await self.callers.run(lambda: self.inner.read(query), writes=False)

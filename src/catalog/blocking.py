@@ -125,6 +125,10 @@ class Registry(Facade[ThreadCallers, R]):
         """See `catalog.Registry.do`."""
         return self.callers.run(lambda: self.inner.do(command))
 
+    def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
+        """See `catalog.Registry.renew`."""
+        return self.callers.run(lambda: self.inner.renew(table, key), writes=False)
+
     def read(self, query: Query[T]) -> T:
         """See `catalog.Registry.read`."""
         return self.callers.run(lambda: self.inner.read(query), writes=False)

@@ -13,7 +13,8 @@ from catalog.features.kv.queries import Get
 from catalog.node.client import Scoped
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
-from catalog.store.write import Write
+from catalog.store.replica import Replica
+from catalog.store.write import OPEN_SESSION, Write
 from catalog.wan.pool import Pool
 from catalog.watch.requests import Watch
 from tests.sabotage.registry_runs import RegistryRuns
@@ -59,8 +60,18 @@ def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Once"))
 def write_sent_again(patch: pytest.MonkeyPatch) -> None:
-    """A server sends a write again when contact is lost, though it may have happened."""
-    patch.setattr(Write, "REPEATABLE", True)
+    """The leader appends commands without their sessions, so a repetition is applied again."""
+    drop_envelopes(patch)
+
+
+def drop_envelopes(patch: pytest.MonkeyPatch) -> None:
+    """Let the leader open sessions, and append commands without them."""
+    append = Replica._append
+
+    async def sabotaged(replica: Replica, payload: bytes, envelope: bytes = b"") -> Any:
+        return await append(replica, payload, envelope if envelope == OPEN_SESSION else b"")
+
+    patch.setattr(Replica, "_append", sabotaged)
 
 
 @broken(across("Once|Linearizability"))

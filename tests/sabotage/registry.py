@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from contextvars import Context
 from math import inf
 from typing import Any
 
@@ -16,6 +17,8 @@ import trio
 from attrs import evolve
 
 from catalog import Refuse, Store
+from catalog.cluster import leader_task
+from catalog.cluster.leader_watch import LeaderWatch
 from catalog.features.kv.commands import Acquire, PutKey
 from catalog.features.kv.delays import LockDelays
 from catalog.features.kv.locks import LiveSession
@@ -26,11 +29,11 @@ from catalog.features.local.difference import difference
 from catalog.features.services import reconcile
 from catalog.features.services.commands import DeregisterService
 from catalog.features.services.table import ServiceTable
-from catalog.features.sessions import leases
-from catalog.features.sessions.leases import SessionClock
+from catalog.features.sessions import table as sessions_table
 from catalog.features.sessions.table import require_session
 from catalog.rpc.request import Consistency
 from catalog.store.changes import ChangeLog
+from catalog.store.leases import ExpireRow, LeaseClock
 from catalog.store.replica import Replica
 from catalog.store.schema import Schema
 from catalog.store.store import ReplicatedStore
@@ -81,19 +84,19 @@ def fencing_token_not_counted(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("TTL"))
 def session_expires_early(patch: pytest.MonkeyPatch) -> None:
     """A server ends a session before the time that its owner may count on."""
-    patch.setattr(leases, "GRACE_FACTOR", 0.5)
+    patch.setattr(sessions_table, "GRACE_FACTOR", 0.5)
 
 
 @broken(RegistryRuns("TTL"))
 def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
     """A server answers a renewal, and goes on counting from when the session began."""
-    patch.setattr(SessionClock, "renew", lambda *_, **__: True)
+    patch.setattr(LeaseClock, "renew", lambda *_, **__: True)
 
 
 @broken(RegistryRuns("Abandoned"))
 def session_never_expires(patch: pytest.MonkeyPatch) -> None:
     """Sessions never expire, so crashed holders keep their locks."""
-    patch.setattr(SessionClock, "follow", lambda *_, **__: None)
+    patch.setattr(LeaseClock, "follow", lambda *_, **__: None)
 
 
 @broken(
@@ -400,6 +403,61 @@ def internal_commands_open_to_clients(patch: pytest.MonkeyPatch) -> None:
 def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
     """What a command changed before its refusal stays."""
     patch.setattr(ReplicatedStore, "undo", lambda *_: None)
+
+
+# --- the promise of `do`, and the leader's work ---
+
+
+@broken(RegistryRuns("Once|Linearizability"))
+def repetition_applied_again(patch: pytest.MonkeyPatch) -> None:
+    """The leader appends commands without their sessions."""
+    datacenters.drop_envelopes(patch)
+
+
+@broken(
+    Named(
+        "tests/catalog/cluster/test_expiry.py::test_a_silent_leader_expires_no_healthy_provider",
+        rows="tests.sabotage.registry",
+    )
+)
+def replaced_leader_awaited(patch: pytest.MonkeyPatch) -> None:
+    """A request waits for a silent server until its connection times out."""
+    patch.setattr(LeaderWatch, "_abandon", lambda *_: None)
+
+
+@broken(
+    Named(
+        "tests/catalog/test_promise.py::test_the_leaders_work_ends_with_its_term",
+        rows="tests.sabotage.registry",
+    )
+)
+def work_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
+    """The work of a leader goes on after it was deposed."""
+    patch.setattr(leader_task, "_term_as_leader", lambda _: 1)
+
+
+@broken(
+    Named(
+        "tests/catalog/test_promise.py::test_each_entry_has_a_fresh_context",
+        rows="tests.sabotage.registry",
+    )
+)
+def entries_share_a_context(patch: pytest.MonkeyPatch) -> None:
+    """A command's context variables reach the next command."""
+    shared = Context()
+    patch.setattr("catalog.store.store.Context", lambda: shared)
+
+
+@broken(
+    Named(
+        "tests/catalog/cluster/test_expiry.py"
+        "::test_a_row_that_has_changed_survives_the_earlier_decision",
+        rows="tests.sabotage.registry",
+    )
+)
+def changed_row_expires(patch: pytest.MonkeyPatch) -> None:
+    """A row is removed although it was written after the leader's decision."""
+    patch.setattr(ExpireRow, "apply", lambda it, db: db[db.tables[it.table]].delete(it.key))
 
 
 ROWS: dict[str, Row] = {

@@ -16,7 +16,7 @@ from catalog import Applied, Indeterminate, Refused, Unavailable
 from catalog.extend import Write
 from catalog.store.store import ReplicatedStore
 from catalog.testing import simulate
-from examples.gpus import GPUS, WORKERS, Claim, Offer, Worker, Workers
+from examples.gpus import GPUS, WORKERS, Claim, Offer, Worker, Workers, stay_listed
 from quorum.core.messages import Entries
 from tests.simulation.registry.chaos import Trial, config_of, quiet
 from tests.simulation.registry.invariants import Invariants
@@ -33,7 +33,7 @@ def test_the_example_passes_the_public_simulation():
 
     async def work(node):
         await node.do(Offer(Worker(node.name, node.name)))
-        with suppress(Refused):  # the leader may have taken this node for failed
+        with suppress(Refused):  # the row may have expired meanwhile
             claimed = await node.do(Claim(node.name, "job"))
             assert claimed == Worker(node.name, node.name, "job")
 
@@ -69,13 +69,11 @@ class Observer:
 
     async def stay_listed(self, agent: Agent) -> None:
         """Do what a worker does in the example."""
-        # The simulated connections send no pings, so only a timeout reveals a lost answer.
-        async for workers in agent.watch(Workers(wait=5.0)):
-            self.seen[agent.name] = workers
-            while all(one.name != agent.name for one in workers):
-                with suppress(Unavailable, Indeterminate):
-                    await agent.do(Offer(Worker(agent.name, "h100")))
-                    break
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(stay_listed, agent, Worker(agent.name, "h100"))
+            # The simulated connections send no pings, so only a timeout reveals a lost answer.
+            async for workers in agent.watch(Workers(wait=5.0)):
+                self.seen[agent.name] = workers
 
     async def run_job(self, agent: Agent) -> None:
         """Claim a worker, and make it free again."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from quorum import NotLeader, QuorumError, Stopped
+from quorum import NotLeader, ProposalError, QuorumError, Role, Stopped
+from quorumkit.nursery import background_tasks
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("catalog")
 
 RETRY_SECONDS: Final = 0.5
+RETRY_SECONDS_MAX: Final = 60.0
+"""The pause after an error that is no outage doubles up to this time."""
 GRACE_SECONDS: Final = 60.0
 """For this time after its start an agent does not conclude from gossip that a node is gone."""
 
@@ -38,21 +40,39 @@ async def repeat_while_leading(
 ) -> None:
     """Repeat some work while this server leads, until cancelled.
 
+    The work lives for one term: it begins when the state has all acknowledged writes, and is
+    cancelled when the leadership ends.
+
     Args:
         server: the Raft server.
-        work: returns the seconds until it is due again. After an error it is repeated soon.
+        work: returns the seconds until it is due again. After an error it is repeated.
         wait_change: waits for a change that makes the work due.
         collect: seconds to wait for further changes after the first one.
 
     """
-    due = trio.Event()
+    with suppress(Stopped):
+        seen = await server.wait_role_change()
+        while True:
+            async with background_tasks() as nursery:
+                term = _term_as_leader(seen)
+                if term is not None:
+                    nursery.start_soon(_repeat, server, work, wait_change, collect)
+                while _term_as_leader(seen) == term:
+                    seen = await server.wait_role_change(seen)
 
-    async def follow_roles() -> None:
-        seen: Announce | None = None
-        with suppress(Stopped):
-            while True:
-                seen = await server.wait_role_change(seen)
-                due.set()
+
+def _term_as_leader(announced: Announce) -> int | None:
+    return announced.term if announced.role is Role.LEADER else None
+
+
+async def _repeat(
+    server: Server,
+    work: Callable[[], Awaitable[float]],
+    wait_change: Callable[[], Awaitable[None]],
+    collect: float,
+) -> None:
+    """Repeat the work of one term, once the state is current."""
+    due, is_current, pause = trio.Event(), False, RETRY_SECONDS
 
     async def follow_changes() -> None:
         while True:
@@ -60,17 +80,21 @@ async def repeat_while_leading(
             await trio.sleep(collect)
             due.set()
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(follow_roles)
+    async with background_tasks() as nursery:
         nursery.start_soon(follow_changes)
         while True:
             due = trio.Event()
-            seconds = inf
-            if server.is_leader:
-                try:
-                    seconds = await work()
-                except QuorumError as error:
-                    log.info("the leader's work was interrupted: %s", error)
-                    seconds = RETRY_SECONDS
+            try:
+                if not is_current:
+                    await server.read_barrier()
+                    is_current = True
+                check_leader(server)
+                seconds, pause = await work(), RETRY_SECONDS
+            except (ProposalError, Stopped) as error:
+                log.info("the leader's work was interrupted: %s", error)
+                seconds = RETRY_SECONDS
+            except QuorumError as error:  # such as `Refused`; each attempt may cost a log entry
+                seconds = pause = min(2 * pause, RETRY_SECONDS_MAX)
+                log.warning("the leader's work failed, and is repeated in %g s: %s", pause, error)
             with trio.move_on_after(seconds):
                 await due.wait()

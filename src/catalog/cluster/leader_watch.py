@@ -45,7 +45,12 @@ class LeaderWatch(Connections):
         """The server that was last left behind, and until when others are preferred to it."""
 
     async def fetch(
-        self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
+        self,
+        address: Address,
+        request: Request[Any],
+        *,
+        no_forward: bool = False,
+        timeout: float,  # noqa: ASYNC109 - see the base class
     ) -> Packed:
         """See `Connections.fetch`."""
         fetch = self._connections.fetch

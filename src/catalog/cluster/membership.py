@@ -160,7 +160,7 @@ class Membership:
     ) -> ServerRoute:
         """Return the route of this server; `local` returns it, or else what it waits for."""
         return ServerRoute(
-            self.network.connections,
+            connections,
             lambda: self.agents.servers,
             local=local,
             bootstrapped=lambda: self.agents.bootstrapped,

@@ -45,7 +45,7 @@ class Snapshots:
         self._check_room()
         await self._replica.barrier()
         store = self._replica.store
-        applied, chunks = store.applied, store.snapshot()
+        applied, chunks = store.applied, store.backup()
         data = await trio.to_thread.run_sync(b"".join, chunks)
         self._check_room()  # others may have been taken meanwhile
         token = f"{self._replica.server.id}/{secrets.token_hex(8)}"

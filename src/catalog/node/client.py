@@ -19,11 +19,12 @@ import attrs
 import trio
 
 from catalog.cluster.requests import Info, Member, Members
-from catalog.errors import ServersNeeded, Unavailable
+from catalog.errors import Indeterminate, NoLeader, ServersNeeded, Unavailable
 from catalog.rpc.request import Consistency, Request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
+from catalog.store.leases import RenewRow
 from catalog.store.query import Query, Reply
 from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
@@ -85,6 +86,21 @@ class Registry(ABC):
         """
         result: T = (await self.ask(Write(command))).result()
         return result
+
+    async def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
+        """Give a row of a table with `ttl` its full time to live again, without a log entry.
+
+        Return false if the row does not exist or has expired; write it again then.
+
+        Raises:
+            ValueError: the servers have no such table, or it has no `ttl`.
+            Unavailable: no leader was reached. Nothing expires while there is none.
+
+        """
+        try:
+            return await self.ask(RenewRow(table.name, key))
+        except Indeterminate as error:  # a renewal writes nothing
+            raise NoLeader(f"the renewal was not confirmed: {error}") from error
 
     async def read(self, query: Query[T]) -> T:
         """Return the result of a query. It sees all earlier writes, unless it is `STALE`.

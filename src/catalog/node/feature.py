@@ -51,7 +51,8 @@ class Feature:
     on_leader: Sequence[LeaderWork] = field(default=(), kw_only=True)
     """Work for the leader. Each function runs after an election, after changes of the members,
     and after the restore of a backup. It returns the seconds until it is due anyway, or `None`.
-    After an error it is repeated."""
+    After an error it is repeated. It begins only when the leader's tables have all acknowledged
+    writes, and is cancelled when the leadership ends."""
 
     def __attrs_post_init__(self) -> None:
         if "," in self.name or ":" in self.name:  # they separate features and versions in gossip

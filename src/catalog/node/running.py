@@ -118,7 +118,7 @@ class RunningNode(BaseNode):
             self._parts.append(construct(self))
         self.guard = guard_of(self._parts, required=config.acl.enabled)
         self._server_task = ServerTask(self, membership, self._parts, server)
-        self._watch = LeaderWatch(network.connections, lambda: self.agents.servers.values())
+        self._watch = LeaderWatch(network.connections, lambda: list(self.agents.servers.values()))
         self._wan = self._route_to_wan()
         self._shared_reads = SharedReads(self.relay, nursery)
         alone = OnlyDatacenter(config.datacenter) if config.serverless else None

@@ -14,6 +14,7 @@ from attrs import frozen
 
 import quorum
 from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.expiry import Expiry
 from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
@@ -48,7 +49,7 @@ RESTORES: Final = ("", "", "")
 
 SERVER_REQUESTS: Final = tuple(
     kind
-    for one in (Replica, Autopilot, AutopilotSettings, Snapshots, Subscriptions)
+    for one in (Replica, Autopilot, AutopilotSettings, Expiry, Snapshots, Subscriptions)
     for kind in answered_by(one)
 )
 """The requests of the kernel that servers answer."""
@@ -94,6 +95,7 @@ class RunningServer:
             lambda: settings.in_force().config,
             lambda: db.versions,
         )
+        self.expiry = Expiry(self.replica)
         self.parts: list[Part] = []
         for construct in plan.parts:
             self.parts.append(construct(self))
@@ -101,6 +103,7 @@ class RunningServer:
         kernel |= handlers_of(
             self.autopilot,
             settings,
+            self.expiry,
             Snapshots(self.replica),
             Subscriptions(self.replica),
         )
@@ -162,7 +165,8 @@ class RunningServer:
         """Repeat some work while this server leads, until cancelled.
 
         Args:
-            work: returns the seconds until it is due again. It also runs after each election.
+            work: returns the seconds until it is due again. It also runs after each election,
+                once `db` has all earlier writes, and it is cancelled when the leadership ends.
             wait_change: waits for a change that makes the work due; by default, of the members,
                 or a restore.
             collect: seconds to wait for further changes after the first one.
@@ -177,6 +181,7 @@ class RunningServer:
             nursery.start_soon(self._note_cluster)
             nursery.start_soon(self.replica.run)
             nursery.start_soon(self.autopilot.run)
+            nursery.start_soon(self.expiry.run)
             for part in self.parts:
                 nursery.start_soon(part.run)
             nursery.start_soon(self.while_leading, self._raise_versions)
@@ -201,7 +206,7 @@ class RunningServer:
             seconds = await work(self)
             return inf if seconds is None else max(0.0, seconds)
         except CatalogError:
-            raise  # `while_leading` repeats the work soon
+            raise  # `while_leading` repeats the work
         except Exception:
             log.exception("the leader's work failed, and is repeated in %g s", FAULT_SECONDS)
             return FAULT_SECONDS

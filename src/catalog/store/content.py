@@ -70,6 +70,10 @@ class Store(ABC):
         """True while the steps of a transaction run."""
         self.restored = 0
         """Counts the snapshots that were restored. After one, indexes may be lower than before."""
+        self.replaced_at = 0
+        """The index of the last entry with which this replica has restored a backup."""
+        self.on_put: Callable[[BaseTable[Any, Any], str], None] = lambda _table, _key: None
+        """Gets the table and the key of each row that is put, to renew its time to live."""
         self.reads: dict[Topic, int] | None = None
         """While a query runs, the topics that it has read, with their indexes."""
         self.caller = UNRESTRICTED
@@ -158,8 +162,11 @@ class BaseTable(Generic[Row, C]):
         *,
         visible: Callable[[Row], Need] | None = None,
         watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
+        ttl: Callable[[Row], float | None] | None = None,
     ) -> None:
         self.name = name
+        self.ttl = ttl
+        """Returns a row's time to live. The content then needs `delete`, and the index `KEY`."""
         self.row = row
         self.key = key
         self.create = create

@@ -20,7 +20,7 @@ WINDOW_MAX: Final = 1024  # part of the replicated behaviour: it must not change
 
 
 def machine_of(db: ReplicatedStore) -> StateMachine:
-    """Return the state machine of a server: the store, with sessions for the senders of commands."""
+    """Return the state machine of a server: the store, with the sessions of its writers."""
     result_bytes_max = MESSAGE_BYTES_MAX + 16  # with the head of a CBOR value
     return Sessions(StoreMachine(db), window_max=WINDOW_MAX, result_bytes_max=result_bytes_max)
 

@@ -34,6 +34,8 @@ SNAPSHOT_CHUNK_BYTES: Final = 128 * 1024
 """Size of the chunks in which a snapshot is saved and restored."""
 RESTORE_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Size of a snapshot that can be restored."""
+ABANDONED_SECONDS: Final = 30.0
+"""The chunks are dropped if no further one comes for this time."""
 
 
 class PendingRestore(Content[bytes]):
@@ -85,6 +87,15 @@ class PendingRestore(Content[bytes]):
         """Drop all chunks, because one of them was refused."""
         self.drop()
 
+    def where(self, index: str, value: str) -> tuple[bytes, ...]:  # noqa: ARG002
+        """Return one empty row while there are chunks, so that they expire as a row does."""
+        return (b"",) if self.chunks else ()
+
+    def delete(self, key: str) -> None:
+        """Drop the chunks of a restore that was abandoned."""
+        self.record(key, None, None)
+        self.drop()
+
     def snapshot(self) -> tuple[str, Iterable[bytes]]:
         """See `Content.snapshot`."""
         return self.id, tuple(self.chunks)
@@ -103,7 +114,9 @@ class PendingRestore(Content[bytes]):
         return self
 
 
-PENDING_RESTORE: Final = BaseTable("pending-restore", bytes, "", PendingRestore)
+PENDING_RESTORE: Final = BaseTable(
+    "pending-restore", bytes, "", PendingRestore, ttl=lambda _row: ABANDONED_SECONDS
+)
 
 
 @frozen

@@ -14,6 +14,7 @@ from catalog.rpc.codec import loads, tag_of
 from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
+from catalog.store.leases import ExpireRow
 from catalog.store.query import Query, Reply
 from catalog.store.restore import PENDING_RESTORE, AppendChunk
 from catalog.store.transactions import parts_of
@@ -60,7 +61,7 @@ class Schema:
         """The versions of the features that have replicated state, by name."""
         self.tables: dict[str, BaseTable[Any, Any]] = {PENDING_RESTORE.name: PENDING_RESTORE}
         self.commands: dict[str, type[Command[Any]]] = {
-            tag_of(kind): kind for kind in (RaiseVersions, AppendChunk)
+            tag_of(kind): kind for kind in (RaiseVersions, AppendChunk, ExpireRow)
         }
         self.queries = tuple(kind for feature in features for kind in feature.queries)
         self.owners: dict[object, str] = {}

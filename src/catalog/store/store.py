@@ -24,6 +24,7 @@ from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
 from catalog.store.query import Query
+from catalog.store.restore import PENDING_RESTORE
 from catalog.store.schema import Declarations, Schema, check_result
 from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks
 from catalog.store.topics import Topic
@@ -263,6 +264,11 @@ class ReplicatedStore(Store):
         """
         return snapshot_chunks(self._summary(), self._contents.values())
 
+    def backup(self) -> Iterator[bytes]:
+        """Return a `snapshot` without the chunks of a restore that is under way."""
+        kept = (one for one in self._contents.values() if one.table is not PENDING_RESTORE)
+        return snapshot_chunks(self._summary(), kept)
+
     def state_digest(self) -> bytes | Iterator[bytes]:
         """Encode the state for a comparison; a large one in a thread, like a snapshot."""
         chunks = snapshot_chunks(self._summary(), self._contents.values(), compared=True)
@@ -296,6 +302,7 @@ class ReplicatedStore(Store):
 
     def replace_all(self, restored: Contents, clock: int) -> None:
         """See `Store.replace_all`."""
+        self.replaced_at = self.applied
         leap = max(0, clock - self.clock)
         self.clock, self.clock_lead = self.clock + leap, self.clock_lead + leap
         contents, shift_ms = dict(self._contents), self.clock - clock

@@ -106,6 +106,7 @@ class Rows(Content[Row]):
         key = table.key_of(row)
         if not isinstance(key, str):
             raise TypeError(f"the key of a row of table {table.name!r} must be a str, not {key!r}")
+        self.db.on_put(table, key)
         old = self._rows.get(key)
         if table.has_log_indexes:
             if old is not None and old == written(row, old, getattr(old, "modify_index", 0)):
@@ -241,6 +242,9 @@ class Table(BaseTable[Row, Rows[Row]]):
         key: the attribute, a text, that identifies a row; empty for a table with only one row.
         indexes: secondary indexes by name. Each function returns the text, or the texts, under
             which `Rows.where` finds a row.
+        ttl: the time to live of the rows in seconds, or a function that returns it for a row, with
+            `None` for ever. The leader removes a row that was neither put nor renewed
+            (`Registry.renew`) for so long. A new leader gives each row its full time again.
         visible: returns the permission that a reader of a row needs. Queries and subscriptions
             leave out the other rows; commands see all of them.
         watch_needs: takes an index and a value, and returns the permissions for a subscription to
@@ -255,6 +259,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         key: str,
         indexes: Mapping[str, Callable[[Row], Iterable[str]]] = EMPTY,
         *,
+        ttl: float | Callable[[Row], float | None] | None = None,
         visible: Callable[[Row], Need] | None = None,
         watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
@@ -271,6 +276,9 @@ class Table(BaseTable[Row, Rows[Row]]):
             )
         if indexes.keys() & {"", KEY}:
             raise ValueError(f"an index of table {name!r} cannot be named '' or {KEY!r}")
-        super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs)
+        if not (ttl is None or callable(ttl) or (isinstance(ttl, int | float) and ttl > 0)):
+            raise ValueError(f"the ttl of table {name!r} is {ttl!r}, must be seconds above 0")
+        ttl_of = ttl if ttl is None or callable(ttl) else lambda _row: ttl
+        super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs, ttl=ttl_of)
         self.indexes = dict(indexes)
         self.has_log_indexes = "create_index" in fields or "modify_index" in fields

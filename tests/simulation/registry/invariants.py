@@ -5,6 +5,7 @@ A violation is reported by one of these names:
 ``Replica``        All servers apply the same commands with the same stamps, return the same
 results, and
                    have equal snapshots, also after they were restored from snapshots.
+``Once``           No command is applied twice, although its sender repeats it.
 ``Stamp``          Stamps never decrease, and are never later than the time of the world.
 ``Exclusion``      A key is only acquired while no session holds it. ``Fencing``        The lock
 index of a key only increases, and each value belongs to one session. ``Lock-delay``     After the
@@ -30,6 +31,7 @@ from math import inf
 
 from attrs import define, field, frozen
 
+from catalog.features.kv.commands import PutKey
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.values import Instance, Service, View
 from catalog.features.sessions.values import Session
@@ -111,6 +113,7 @@ class Invariants:
     keys: dict[str, Past] = field(factory=lambda: defaultdict(Past))
     restorations: list[float] = field(factory=list)
     _log: dict[int, tuple[int, bytes, Applied]] = field(factory=dict)
+    _appended: dict[tuple[str, bytes], int] = field(factory=dict)
     _first: tuple[int, float] | None = None
     _sessions: dict[str, Session] = field(factory=dict)
     _renewed: dict[str, float] = field(factory=dict)
@@ -131,6 +134,7 @@ class Invariants:
             if known is None:
                 (ours,) = self.truth.apply(entries.slice(index, index + 1))
                 known = self._log[index] = stamp, payload, ours
+                self._check_once(index)
                 self._check_stamp(index, stamp)
                 self._look(index, stamp)
             if known[:2] != (stamp, payload):
@@ -157,6 +161,14 @@ class Invariants:
         """Compare a whole replica with the reference registry."""
         if b"".join(registry.snapshot()) != self.truth.to_bytes():
             raise Violation("Replica", f"{name} differs at {registry.applied}")
+
+    def _check_once(self, index: int) -> None:
+        """Check the last entry. Each compare-and-set of the workload has a value of its own."""
+        (command,) = self.truth.last_commands
+        if isinstance(command, PutKey) and command.cas is not None:
+            first = self._appended.setdefault((command.key, command.value), index)
+            if first != index:
+                raise Violation("Once", f"the command of entry {first} is applied again at {index}")
 
     def _check_stamp(self, index: int, stamp: int) -> None:
         now, clock = self.now(), self.truth.clock

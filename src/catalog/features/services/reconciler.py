@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 import rumor
+from catalog.cluster.requests import MemberHealth
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.reconcile import RESTORED, SERVERS, MemberView, node_of, reconcile
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
@@ -35,6 +36,8 @@ class Reconciler(Part):
         self._server = server
         self._agents = server.node.agents
         self._interval = interval
+        self._first_index = server.raft.statistics().last_index
+        """The entries up to this one were in the log when the server started."""
 
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""
@@ -57,6 +60,11 @@ class Reconciler(Part):
         await self._server.barrier()
         members = self._members()
         nodes = {view.node.name: view for view in self._server.db[SERVICE_TABLE].nodes()}
+        if not self._server.knows_all_members and self._server.db.replaced_at > self._first_index:
+            # The health in a backup proves nothing: a node is critical until gossip knows it.
+            for name, view in nodes.items():
+                if view.health is not None:
+                    members.setdefault(name, MemberView(view.node, MemberHealth.FAILED))
         operations = reconcile(nodes, members, leader=self._server.node.name)
         if not self._server.knows_all_members:
             known = self._agents.known

@@ -5,12 +5,11 @@ It needs the feature for services, which has the nodes and the checks.
 
 from typing import Final
 
-from catalog.features.sessions.expiry import Expiry
+from catalog.features.sessions.renewal import Renewal
 from catalog.features.sessions.table import (
     SESSION_TABLE,
     CreateSession,
     DestroySession,
-    ExpireSession,
     GetSession,
     RenewSession,
     Sessions,
@@ -21,10 +20,10 @@ from catalog.node.feature import Feature
 SESSIONS: Final[Feature] = Feature(
     "sessions",
     tables=[SESSION_TABLE],
-    commands=[CreateSession, DestroySession, ExpireSession],
+    commands=[CreateSession, DestroySession],
     queries=[Sessions, GetSession],
     requests=[RenewSession],
-    on_server=[Expiry],
+    on_server=[Renewal],
 )
 
 __all__ = [

@@ -8,7 +8,7 @@ features then release its keys and delete its prepared queries.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from catalog.store.content import Store
 
 
+GRACE_FACTOR: Final = 2.0
+"""A session expires after this many TTLs without a renewal, as in Consul: the owner may rely on its
+TTL, and the leader's clock may differ."""
 UNKNOWN_SESSION: Final = "unknown session"
 CHECK_CRITICAL: Final = "check critical"
 """The codes of refusals; the second means that a session would depend on a critical check."""
@@ -48,6 +51,7 @@ SESSION_TABLE: Final = Table(
         "node": lambda session: [session.node.lower()],
         "check": lambda session: [_check_key(session.node, one) for one in session.checks],
     },
+    ttl=lambda session: None if session.ttl is None else GRACE_FACTOR * session.ttl,
     watch_needs=lambda _index, _value: (),  # each session hides itself
 )
 
@@ -137,15 +141,6 @@ class DestroySession(Command[None]):
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
         return _needs_to_change(db, self.session)
-
-
-@frozen
-class ExpireSession(DestroySession):
-    """End a session that was not renewed in time."""
-
-    internal: ClassVar[bool] = True
-
-    ttl: float
 
 
 @request(needs=FILTERED)

@@ -164,13 +164,6 @@ async def test_a_session_waits_for_its_node(catalog, nursery, autojump_clock):
             pytest.fail("nothing to stand on")
 
 
-async def test_an_answer_that_was_lost_makes_no_second_session(catalog, autojump_clock):
-    """The caller chooses the ID, so a retry finds the existing session."""
-    catalog.lose_answers = 1
-    async with catalog.session():
-        assert 1 == len(catalog.registry.sessions())
-
-
 async def test_a_session_that_has_ended_gets_no_lock(catalog, autojump_clock):
     """An attempt to acquire one fails immediately."""
     with pytest.raises(SessionLost, match="has ended at the servers"):

@@ -10,7 +10,6 @@ import trio
 from catalog.extend import Part, answers
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.sessions.expiry import Expiry
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog_agent.features.history.requests import LockHolder, LockHolders, ReportAgent
@@ -31,7 +30,6 @@ class HistoryServer(Part):
 
     def __init__(self, server: RunningServer) -> None:
         self._server = server
-        self._expiry = server.part(Expiry)
         self._wall_clock = server.node.wall_clock
         self._clock_offset = inf
         """The time of day minus trio's time, when it was last recorded."""
@@ -73,7 +71,7 @@ class HistoryServer(Part):
         """Return the held locks with their times."""
         await self._lead()
         may_read = request.caller.may_read
-        remaining, db = await self._expiry.remaining(), self._server.db
+        remaining, db = await self._server.expiry.remaining(SESSION_TABLE), self._server.db
         found = []
         for session in db[SESSION_TABLE].all():
             seconds = remaining.get(session.id)

@@ -22,9 +22,10 @@ from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
-from catalog.features.sessions.table import SESSION_TABLE, ExpireSession
+from catalog.features.sessions.table import GRACE_FACTOR, SESSION_TABLE
 from catalog.features.sessions.values import Session
 from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.leases import ExpireRow
 from catalog_agent.features.history.causes import describe_instance, describe_node
 from catalog_agent.features.history.values import (
     HistoryEvent,
@@ -344,7 +345,8 @@ def _record_locks(db: Store, changes: list[tuple[Any, Any]]) -> None:
 
 def _ttl_if_expired(db: Store, session: str) -> float | None:
     """Return the TTL of a session if the current entry ends it for that reason."""
+    row = SESSION_TABLE.name, session
     for command in db.commands:
-        if isinstance(command, ExpireSession) and command.session == session:
-            return command.ttl
+        if isinstance(command, ExpireRow) and (command.table, command.key) == row:
+            return command.ttl / GRACE_FACTOR
     return None

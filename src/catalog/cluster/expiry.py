@@ -1,0 +1,127 @@
+"""The leader's task that removes rows whose time to live is over; see `catalog.store.leases`."""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import Any, Final
+
+import trio
+
+from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog.rpc.request import answers
+from catalog.store.content import BaseTable
+from catalog.store.leases import LeaseClock, RenewRow
+from catalog.store.replica import Replica
+from catalog.store.topics import ALL, KEY
+from catalog.store.transactions import batches
+from quorum import NotLeader
+
+log = logging.getLogger("catalog")
+
+COLLECT_SECONDS: Final = 0.1
+"""New rows are noticed together, because thousands may come at once."""
+
+
+class Expiry:
+    """Renews and removes rows while this server leads."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._db = replica.store
+        self._tables = [table for table in self._db.tables.values() if table.ttl is not None]
+        self._clocks: dict[BaseTable[Any, Any], LeaseClock] = {}
+        self._term = 0
+        """The term in which the clocks were started."""
+        self._followed: int | None = None
+        """The log index up to which the clocks know the rows."""
+        self._db.on_put = self._note_put
+
+    async def run(self) -> None:
+        """Remove rows when their time is over, until cancelled."""
+        topics = [table.topic() for table in self._tables]
+        await repeat_while_leading(
+            self._replica.server,
+            self._remove_expired,
+            wait_change=lambda: self._db.wait_change(*topics),
+            collect=COLLECT_SECONDS,
+        )
+
+    @answers(RenewRow)
+    async def _answer(self, request: RenewRow) -> bool:
+        await self._confirm()
+        table = self._db.tables.get(request.table)
+        if table not in self._clocks:
+            raise ValueError(
+                f"the servers have no table {request.table!r} whose rows expire, so nothing was "
+                f"renewed: declare it with `ttl`"
+            )
+        rows = self._db[table].where(KEY, request.key)
+        exists = any(table.shown(row, request.caller) is not None for row in rows)
+        return exists and self._clocks[table].renew(request.key, now=trio.current_time())
+
+    async def renew(self, table: BaseTable[Any, Any], key: str) -> bool:
+        """See `Registry.renew`; raise `NotLeader` unless this server leads."""
+        return await self._answer(RenewRow(table.name, key))
+
+    async def remaining(self, table: BaseTable[Any, Any]) -> dict[str, float]:
+        """Return the seconds until each row with a time to live expires, by key."""
+        await self._confirm()
+        clock, now = self._clocks[table], trio.current_time()
+        return {key: clock.deadline_of(key) - now for key in clock.leased}
+
+    async def _confirm(self) -> None:
+        """Make sure that no later leader has started its clocks before this call."""
+        raft = self._replica.server
+        check_leader(raft)
+        term = raft.term
+        await self._replica.barrier()
+        if raft.term != term:
+            raise NotLeader(raft.leader)
+        self._follow()
+
+    async def _remove_expired(self) -> float:
+        """Remove what has expired; return the seconds until the next row may expire."""
+        self._follow()
+        for table, clock in self._clocks.items():
+            expired = clock.expired(now=trio.current_time())
+            for command in batches(expired):
+                if not (applied := await self._replica.propose(command)).ok:
+                    log.warning("a row of table %r cannot expire: %s", table.name, applied.detail)
+            if expired:
+                log.info("%d rows of table %r expired", len(expired), table.name)
+        soonest = min((clock.deadline for clock in self._clocks.values()), default=inf)
+        return max(0.0, soonest - trio.current_time())
+
+    def _follow(self) -> None:
+        """Bring the clocks up to date with the tables; start new ones in each term."""
+        raft, now = self._replica.server, trio.current_time()
+        check_leader(raft)
+        if self._term != raft.term:
+            self._clocks = {table: LeaseClock(table.name) for table in self._tables}
+            self._term, self._followed = raft.term, None
+        for table, clock in self._clocks.items():
+            rows = self._db[table]
+            changes = None if self._followed is None else rows.changes(*ALL, self._followed)
+            if changes is None:
+                keys = [*clock.leased, *map(table.key_of, rows.where(*ALL))]
+            else:
+                keys = [table.key_of(change.row) for change in changes]
+            for key in dict.fromkeys(keys):
+                clock.follow(key, self._ttl_of(table, key), rows.index_of(KEY, key), now=now)
+        self._followed = self._db.applied
+
+    def _ttl_of(self, table: BaseTable[Any, Any], key: str) -> float | None:
+        """Return a row's time to live. A fault of the feature must not affect the other rows."""
+        assert table.ttl is not None, "only these tables have clocks"
+        try:
+            for row in self._db[table].where(KEY, key):
+                return None if (ttl := table.ttl(row)) is None else max(0.0, float(ttl))
+        except Exception:
+            log.exception("the `ttl` of table %r failed, so row %r stays", table.name, key)
+        return None
+
+    def _note_put(self, table: BaseTable[Any, Any], key: str) -> None:
+        """Renew a row that a command writes, also if that changes nothing."""
+        if (clock := self._clocks.get(table)) is not None:
+            clock.renew(key, now=trio.current_time())
