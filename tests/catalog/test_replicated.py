@@ -77,7 +77,7 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         servers.start("d")
 
         async def is_replaced() -> bool:
-            return ("b", "c", "d") == (await client.status()).members.voters
+            return ("b", "c", "d") == (await client.status()).members.everyone
 
         await eventually(is_replaced)
         assert 42 == await client.do(Counter.add, 2)

@@ -10,12 +10,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import trio
 from attrs import Factory, define, evolve
 
 import quorum
-import quorum.core
 from catalog.cluster.autopilot import (
     GossipStatus,
     HealthTracker,
@@ -45,6 +45,9 @@ from catalog.rpc.connections import Connections
 from catalog.rpc.request import Consistency, answers
 from quorum.errors import describe_loss
 from quorumkit.addresses import format_address
+
+if TYPE_CHECKING:
+    from quorum.core import Announce
 
 log = logging.getLogger("catalog")
 
@@ -90,7 +93,7 @@ class Autopilot:
             )
 
     async def _follow_leaders(self) -> None:
-        seen: quorum.core.Announce | None = None
+        seen: Announce | None = None
         with suppress(quorum.Stopped):
             while True:
                 had_leader = seen is not None and seen.leader is not None

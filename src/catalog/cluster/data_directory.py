@@ -19,18 +19,20 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 from attrs import define, evolve, field
 
 import quorum
-import quorum.storage
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import AgentFailed, StartError
 from quorumkit.system import lock_file
+
+if TYPE_CHECKING:
+    from quorum.storage import Storage
 
 RECORD = "bootstrap.json"
 JOURNAL_FILES = "journal-*[0-9]"
@@ -62,7 +64,7 @@ class DataDirectory:
                     raise AgentFailed(str(error)) from error
             self.state = state
 
-    def open_storage(self) -> quorum.storage.Storage:
+    def open_storage(self) -> Storage:
         """Open the storage of Raft; only after the bootstrap."""
         state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.

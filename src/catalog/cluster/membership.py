@@ -18,15 +18,13 @@ from contextlib import asynccontextmanager
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from uuid import uuid4
 
 import trio
 from attrs import Factory, evolve, frozen
 
 import quorum
-import quorum.net
-import quorum.storage
 import rumor
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.bootstrap_task import (
@@ -54,6 +52,10 @@ from quorumkit.addresses import format_address
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
 
+if TYPE_CHECKING:
+    from quorum.net import Link
+    from quorum.storage import Storage
+
 log = logging.getLogger("catalog")
 
 REMOVAL_SECONDS_MAX: Final = 5.0
@@ -64,8 +66,8 @@ REMOVAL_SECONDS_MAX: Final = 5.0
 class RaftSetup:
     """The storage and the links with which a Raft server is opened."""
 
-    storage: quorum.storage.Storage
-    links: quorum.net.Link
+    storage: Storage
+    links: Link
 
 
 @frozen(eq=False)
@@ -122,7 +124,7 @@ class Membership:
         await task.run(waiting)
         return RaftSetup(home.open_storage(), network.open_links())
 
-    async def follow(self, server: quorum.Server, links: quorum.net.Link) -> str:
+    async def follow(self, server: quorum.Server, links: Link) -> str:
         """Do a server's duties in gossip until its cluster is replaced by a recovered one.
 
         Return a text that says so. The server's data must not be used from then on.

@@ -78,8 +78,8 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
 
         assert "s1 reports that" in caplog.text
         health = await cluster.nodes["c1"].ask(Health())
-        assert [("s1", "differs")] == [
-            (s.name, s.standing) for s in health.servers if not s.healthy
+        assert [("s1", True)] == [
+            (s.name, "differs" in s.problem) for s in health.servers if not s.healthy
         ]
         await odd.do(Put("b", "y"))
         await cluster.settle()
@@ -124,7 +124,9 @@ def test_the_digest_depends_on_the_rows_and_not_on_a_restore():
 @pytest.mark.long
 def test_a_set_has_the_same_encoding_in_each_process():
     """Its own order depends on the seed of the hash function."""
-    program = "from catalog import dumps; print(dumps(frozenset('abcdefgh'), frozenset[str]))"
+    program = (
+        "from catalog.rpc.codec import dumps; print(dumps(frozenset('abcdefgh'), frozenset[str]))"
+    )
     outputs = {
         subprocess.check_output(
             [sys.executable, "-c", program], env=os.environ | {"PYTHONHASHSEED": seed}

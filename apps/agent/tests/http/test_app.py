@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import httpx
 import pytest
@@ -278,3 +279,15 @@ def test_no_request_causes_an_internal_error(path, part, method, query, body):
 
 def _quoted(url: str) -> str:
     return "".join(f"%{byte:02x}" if byte != 0x2F else "/" for byte in url.encode())
+
+
+async def test_the_probe_of_the_kubernetes_manifest_is_the_servers_readiness(web, monkeypatch):
+    """A read would also succeed at a server whose vote does not count."""
+    manifest = (Path(__file__).parents[2] / "deploy" / "kubernetes.yaml").read_text()
+    assert "httpGet: {path: /v1/status/ready," in manifest
+    await web.get("/v1/catalog/nodes")
+    assert 200 == (await web.get("/v1/status/ready")).status_code
+
+    monkeypatch.setattr("quorum.core.extensions.readiness.vote_counts", lambda _state: False)
+    response = await web.get("/v1/status/ready")
+    assert (503, "its vote does not count yet") == (response.status_code, response.json()["Why"])
