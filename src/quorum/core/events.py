@@ -142,6 +142,8 @@ class UpgradeProposed:
     version: int
     rehearsed: Index | None = None
     """The index of the state on which the migrations have succeeded; None if there are none."""
+    founding: bool = False
+    """True in a new cluster, which does not wait for the members that have never answered."""
 
 
 @frozen

@@ -376,6 +376,8 @@ class AppendReply:
     """The highest version of commands that the follower's machine understands."""
     promise: float = float("-inf")
     """Until then, by the leader's clock, the follower votes for no other server."""
+    release: int = 0
+    """The `StateMachine.release` of the follower."""
 
 
 @final

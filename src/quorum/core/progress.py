@@ -65,6 +65,8 @@ class Progress:
     """True if a joining learner's last round took less than an election timeout."""
     version: int = 0
     """The highest version of commands that its machine understands; 0: it has not said so yet."""
+    release: int = 0
+    """The `StateMachine.release` that it has reported with its version."""
     snapshot: Index = 0
     """The index of the last snapshot that was sent to it; 0 when it has caught up since."""
     snapshot_round: int = -1

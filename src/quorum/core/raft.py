@@ -115,6 +115,7 @@ class Raft:
         now: float,
         random: Random,
         machine_version: int = 1,
+        machine_release: int = 0,
         searching: bool = False,
         applied: Index = 0,
     ) -> None:
@@ -138,6 +139,7 @@ class Raft:
             log=log,
             gate=DurabilityGate(durable=log.last_index),
             machine_version=machine_version,
+            machine_release=machine_release,
             identity=Identity(recovered.server_id),
             searching=searching,
             commit=applied or log.mark.index,

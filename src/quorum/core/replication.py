@@ -141,7 +141,7 @@ def on_append_reply(
     if reply.match is None and reply.hint_index < peer.match and reply.round > peer.match_round:
         identity.on_entries_lost(state, sender, peer)
         return
-    peer.contact, peer.version = state.now, reply.version
+    peer.contact, peer.version, peer.release = state.now, reply.version, reply.release
     if reply.round > peer.acked:
         peer.acked = reply.round
     if reply.promise > peer.promise:  # a valid promise starts in the past, so cap it

@@ -162,6 +162,8 @@ class State:
     gate: DurabilityGate
     machine_version: int
     """The highest version of commands that our machine understands."""
+    machine_release: int
+    """The `StateMachine.release` of our machine."""
     identity: Identity = ANONYMOUS
     """The server ID and cluster ID that we send to peers."""
     known_cluster: ClusterId = ""
@@ -305,8 +307,8 @@ class State:
         promise: float = float("-inf"),
     ) -> AppendReply:
         """Return an `AppendReply` with this server's term and version."""
-        version = self.machine_version
-        return AppendReply(self.term, round, match, hint, hint_term, version, promise)
+        version, release = self.machine_version, self.machine_release
+        return AppendReply(self.term, round, match, hint, hint_term, version, promise, release)
 
     def acknowledge(self, to: NodeId, reply: AppendReply, *, durable: bool) -> None:
         """Answer the leader; a better answer in the same step replaces the one before."""

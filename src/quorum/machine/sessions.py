@@ -186,6 +186,7 @@ class Sessions(StateMachine):
         self.machine = machine
         """The wrapped state machine, for reading."""
         self.version, self.confidential = machine.version, machine.confidential
+        self.release = machine.release
         self.in_thread, self.reads_concurrently = machine.in_thread, machine.reads_concurrently
         self._clock = 0
         """The highest stamp seen, in milliseconds."""

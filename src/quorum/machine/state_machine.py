@@ -46,6 +46,10 @@ class StateMachine(ABC):
     """The highest version of commands that the machine understands; it understands all before it.
     See `Server.upgrade` for rolling upgrades."""
 
+    release: int = 0
+    """A digest (64 bits) of the types that the machine reads. Servers report it to their leader,
+    which so learns when all of them run the same release."""
+
     in_thread: bool = False
     """True gives a slow machine one thread for all its calls, so that heartbeats continue. Read it
     only through `Server.look`. While it is more than `Config.unapplied_bytes_max` behind, commands

@@ -124,7 +124,7 @@ _HELLO, _CHUNK = 0x40, 0x41
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
 _APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQdQ")
-_APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQId")
+_APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQIdQ")
 _CONFIRM_BODY = struct.Struct("<BBQQ")
 _REQUEST_VOTE_BODY = struct.Struct("<BBQQQBB")
 _VOTE_REPLY_BODY = struct.Struct("<BBQBBBQ")
@@ -179,7 +179,7 @@ def _encode(message: Message) -> bytes:
         return _APPEND_REPLY_BODY.pack(
             VERSION, _APPEND_REPLY, message.term, message.round, message.match is not None,
             message.match or 0, message.hint_index, message.hint_term, message.version,
-            message.promise,
+            message.promise, message.release,
         )  # fmt: skip
     match message:
         case RequestVote(term, index, last_term, pre_vote, disrupt):
@@ -239,11 +239,11 @@ def _read_append_entries(data: bytes) -> AppendEntries:
 
 def _read_append_reply(data: bytes) -> AppendReply:
     numbers = _APPEND_REPLY_BODY.unpack(data)
-    _, _, term, round_, known, index, hint_index, hint_term, version, promise = numbers
+    _, _, term, round_, known, index, hint_index, hint_term, version, promise, release = numbers
     if isnan(promise):
         raise ValueError("a lease promise must be finite or absent")
     match = _optional(known, index)
-    return AppendReply(term, round_, match, hint_index, hint_term, version, promise)
+    return AppendReply(term, round_, match, hint_index, hint_term, version, promise, release)
 
 
 def _read_confirm_leader(data: bytes) -> ConfirmLeader:

@@ -1,4 +1,4 @@
-"""Converts typed values to and from CBOR with cattrs, for replicated objects.
+"""Converts typed values to and from CBOR with cattrs, for replicated objects and for `catalog`.
 
 Dicts keep their order, since a machine may depend on it. Sets have none that two processes agree
 on, so they are written sorted by their elements' bytes: equal values have equal bytes. A field that
@@ -10,10 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from contextvars import ContextVar
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
+from enum import EnumType
 from fractions import Fraction
-from functools import cache
+from functools import cache, lru_cache
 from heapq import merge
 from itertools import islice
 from pathlib import PurePath, PurePosixPath, PureWindowsPath
@@ -22,12 +24,12 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import cbor2
 from cattrs import StructureHandlerNotFoundError
-from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
+from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.hooks import Hooks
-from quorum.objects.object_graph import field_names
+from quorum.objects.object_graph import field_names, local_fields
 from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
 from quorum.objects.records import as_key, field_hints, meaning_of
 from quorum.objects.tuples import UntypedTuple
@@ -43,74 +45,159 @@ _TIMESTAMP_YEARS: Final = range(1700, 2240)
 _RUN_ITEMS: Final = 10_000
 """Elements of a set that are sorted at once, which takes about as long as one turn of a thread."""
 
+_UNKNOWN_MEMBERS_MAX: Final = 1024
+"""The unknown members of enums that are remembered."""
 
-def cattrs_hooks(kind: Any, advice: str) -> Hooks:
-    """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
-    try:
-        _check_parts(kind, set())
-        return _hooks(kind)
-    except StructureHandlerNotFoundError as error:
-        name = getattr(error.type_, "__name__", error.type_)
-        raise TypeError(f"{name} is not a supported type; {advice}") from None
+reads_answer: ContextVar[bool] = ContextVar("reads_answer", default=False)
+"""True while an answer is read, in which a newer release may have added members to an enum."""
 
 
-def add_custom_type(kind: type) -> None:
-    """Register the hooks of a class in `CUSTOM_TYPES`."""
-    stored_as, unstructure, structure = CUSTOM_TYPES[kind]
-    field_names.cache_clear()
-    _CONVERTER.register_unstructure_hook(
-        kind, lambda value: _CONVERTER.unstructure(unstructure(value), stored_as)
-    )
-    _CONVERTER.register_structure_hook(
-        kind, lambda plain, _: structure(_CONVERTER.structure(plain, stored_as))
-    )
+class Converter(Cbor2Converter):
+    """Converts all supported types. A subclass may make records in another way, or check more."""
 
+    def __init__(self) -> None:
+        super().__init__(
+            detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
+        )
+        configure_converter(self)
+        self.register_structure_hook_func(_is_variable, lambda value, _: value)
+        self.register_unstructure_hook_func(_is_variable, self.unstructure)
+        self.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
+        self.register_unstructure_hook_func(
+            lambda kind: kind is tuple, lambda value: UntypedTuple(map(self.unstructure, value))
+        )
+        self.register_unstructure_hook(datetime, _plain_datetime)
+        self.register_structure_hook(datetime, _typed_datetime)
+        self.register_structure_hook(int, _number)
+        self.register_structure_hook(float, _number)
+        self.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
+        self.register_structure_hook(NoneType, _none)
+        self._register(lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
+        self._register(is_field_type, lambda kind: field_type_hooks(kind, self._hooks))
+        self._register(is_model, lambda kind: model_hooks(kind, self._hooks))
+        self._register(_is_alias, self._alias_hooks)
+        self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
+        self.register_structure_hook_factory(_is_choice, _choice_hook)
+        for kind in CUSTOM_TYPES:
+            self._register_custom(kind)
+        _CONVERTERS.append(self)
 
-def _hooks(kind: Any) -> Hooks:
-    read = _CONVERTER.get_structure_hook(kind)
-    return Hooks(_CONVERTER.get_unstructure_hook(kind), lambda plain: read(plain, kind))
+    def hooks(self, kind: Any, advice: str) -> Hooks:
+        """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
+        try:
+            self._check_parts(kind, set())
+            return self._hooks(kind)
+        except StructureHandlerNotFoundError as error:
+            name = getattr(error.type_, "__name__", error.type_)
+            raise TypeError(f"{name} is not a supported type; {advice}") from None
 
-
-def _check_parts(kind: Any, seen: set[Any]) -> None:
-    """Look up the hooks that models, unions and aliases would look up only at their first use."""
-    origin, parts = get_origin(kind) or kind, list(get_args(kind))
-    if origin in (Annotated, Literal):
-        parts = parts[:1] if origin is Annotated else []
-    elif _is_alias(kind):
-        parts = [] if kind in seen else [meaning_of(kind)]
-        seen.add(kind)
-    elif isinstance(origin, type) and field_names(origin) and origin not in seen:
-        seen.add(origin)
-        parts += field_hints(origin).values()
-    for part in parts:
-        _check_parts(part, seen)
-        if is_model(kind) or _is_alias(kind) or (needs_hooks(kind) and part is not NoneType):
-            _hooks(part)
-
-
-def _is_alias(kind: Any) -> bool:
-    return meaning_of(kind) is not kind
-
-
-def _alias_hooks(kind: Any) -> Hooks:
-    hooks = cache(lambda: _hooks(meaning_of(kind)))  # not before, because it may refer to itself
-    return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
-
-
-class _Converter(Cbor2Converter):
-    """A converter that includes `field(init=False)` fields, because they are state too."""
+    def omits_defaults(self, kind: type) -> bool:  # noqa: ARG002 - a default
+        """Return whether the fields of a class are left out while they have their defaults."""
+        return False
 
     def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
-        return make_dict_unstructure_fn(cl, self, _cattrs_include_init_false=True)
+        """Write also the fields with `init=False`, because they are state too."""
+        omits = self.omits_defaults(cl)
+        return make_dict_unstructure_fn(
+            cl, self, _cattrs_omit_if_default=omits, _cattrs_include_init_false=True, **_local(cl)
+        )
 
     def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
+        """Read what `gen_unstructure_attrs_fromdict` writes, and refuse unknown fields."""
         return make_dict_structure_fn(
             cl,
             self,
             _cattrs_forbid_extra_keys=True,
             _cattrs_detailed_validation=False,
             _cattrs_include_init_false=True,
+            **_local(cl),
         )
+
+    def _hooks(self, kind: Any) -> Hooks:
+        read = self.get_structure_hook(kind)
+        return Hooks(self.get_unstructure_hook(kind), lambda plain: read(plain, kind))
+
+    def _check_parts(self, kind: Any, seen: set[Any]) -> None:
+        """Look up the hooks that models, unions and aliases would look up at their first use."""
+        origin, parts = get_origin(kind) or kind, list(get_args(kind))
+        if origin in (Annotated, Literal):
+            parts = parts[:1] if origin is Annotated else []
+        elif _is_alias(kind):
+            parts = [] if kind in seen else [meaning_of(kind)]
+            seen.add(kind)
+        elif isinstance(origin, type) and field_names(origin) and origin not in seen:
+            seen.add(origin)
+            parts += field_hints(origin).values()
+        for part in parts:
+            self._check_parts(part, seen)
+            if is_model(kind) or _is_alias(kind) or (needs_hooks(kind) and part is not NoneType):
+                self._hooks(part)
+
+    def _alias_hooks(self, kind: Any) -> Hooks:
+        hooks = cache(lambda: self._hooks(meaning_of(kind)))  # it may refer to itself
+        return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
+
+    def _register(self, applies: Callable[[Any], bool], make: Callable[[Any], Hooks]) -> None:
+        def make_structure(kind: Any) -> Callable[[Any, Any], Any]:
+            typed = make(kind).typed
+            return lambda plain, _: typed(plain)
+
+        self.register_unstructure_hook_factory(applies, lambda kind: make(kind).plain)
+        self.register_structure_hook_factory(applies, make_structure)
+
+    def _register_custom(self, kind: type) -> None:
+        stored_as, unstructure, structure = CUSTOM_TYPES[kind]
+        self.register_unstructure_hook(
+            kind, lambda value: self.unstructure(unstructure(value), stored_as)
+        )
+        self.register_structure_hook(
+            kind, lambda plain, _: structure(self.structure(plain, stored_as))
+        )
+
+
+_CONVERTERS: Final[list[Converter]] = []
+
+
+def add_custom_type(kind: type) -> None:
+    """Register the hooks of a class in `CUSTOM_TYPES`."""
+    field_names.cache_clear()
+    for converter in _CONVERTERS:
+        converter._register_custom(kind)  # noqa: SLF001 - of this module
+
+
+def _local(kind: Any) -> dict[str, Any]:
+    return {name: override(omit=True) for name in local_fields(get_origin(kind) or kind)}
+
+
+def _is_alias(kind: Any) -> bool:
+    return meaning_of(kind) is not kind
+
+
+def _is_choice(kind: Any) -> bool:
+    return isinstance(kind, EnumType) and "_value_" not in kind.__annotations__
+
+
+def _choice_hook(kind: Any) -> Callable[[Any, Any], Any]:
+    """Return the hook of an enum. In an answer, an unknown value gets a member of its own."""
+
+    def member_of(plain: Any, _: Any) -> Any:
+        try:
+            return kind(plain)
+        except ValueError:
+            if not reads_answer.get():
+                raise
+        return _unknown_member(kind, plain)
+
+    return member_of
+
+
+@lru_cache(_UNKNOWN_MEMBERS_MAX)
+def _unknown_member(kind: Any, value: Any) -> Any:
+    """Return an object of an enum that is none of its members, and is the same for each value."""
+    base: Any = next((each for each in (str, int, float, bytes) if issubclass(kind, each)), None)
+    member = object.__new__(kind) if base is None else base.__new__(kind, value)
+    member._name_, member._value_ = str(value), value
+    return member
 
 
 def _sorted(items: Iterable[Any]) -> list[Any]:
@@ -132,11 +219,11 @@ def _has_unhashable_keys(kind: Any) -> bool:
             return True
         return needs_hooks(meaning_of(key)) or any(map(is_unhashable, get_args(key)))
 
-    return get_origin(kind) is dict and any(map(is_unhashable, get_args(kind)[:1]))
+    return get_origin(kind) in (dict, Mapping) and any(map(is_unhashable, get_args(kind)[:1]))
 
 
-def _plain_dict(kind: Any) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
-    (key, item), plain = get_args(kind), _CONVERTER.unstructure
+def _plain_dict(kind: Any, converter: Converter) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
+    (key, item), plain = get_args(kind), converter.unstructure
     return lambda value: {as_key(plain(k, key)): plain(v, item) for k, v in value.items()}
 
 
@@ -159,6 +246,11 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
 def _number(value: Any, kind: type) -> Any:
     """Keep an integer in a float field, and a bool in an int field, as Python itself does."""
     return value if isinstance(value, int) and kind in (int, float) else kind(value)
+
+
+def _none(value: Any, _kind: Any) -> None:
+    if value is not None:
+        raise TypeError(f"expected None, not {value!r:.100}")
 
 
 def _is_variable(kind: Any) -> bool:
@@ -207,41 +299,5 @@ def _standard_hooks(kind: Any) -> Any:
     return _STANDARD_TYPES.get(get_origin(kind) or kind)
 
 
-def _register(
-    converter: Cbor2Converter, applies: Callable[[Any], bool], make: Callable[[Any], Hooks]
-) -> None:
-    def make_structure(kind: Any) -> Callable[[Any, Any], Any]:
-        typed = make(kind).typed
-        return lambda plain, _: typed(plain)
-
-    converter.register_unstructure_hook_factory(applies, lambda kind: make(kind).plain)
-    converter.register_structure_hook_factory(applies, make_structure)
-
-
-def _converter() -> Cbor2Converter:
-    converter = _Converter(
-        detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
-    )
-    configure_converter(converter)
-    converter.register_structure_hook_func(_is_variable, lambda value, _: value)
-    converter.register_unstructure_hook_func(_is_variable, converter.unstructure)
-    converter.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
-    converter.register_unstructure_hook_func(
-        lambda kind: kind is tuple, lambda value: UntypedTuple(map(converter.unstructure, value))
-    )
-    converter.register_unstructure_hook(datetime, _plain_datetime)
-    converter.register_structure_hook(datetime, _typed_datetime)
-    converter.register_structure_hook(int, _number)
-    converter.register_structure_hook(float, _number)
-    converter.register_structure_hook_func(
-        lambda kind: kind in (object, NoneType), lambda value, _: value
-    )
-    _register(converter, lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
-    _register(converter, is_field_type, lambda kind: field_type_hooks(kind, _hooks))
-    _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))
-    _register(converter, _is_alias, _alias_hooks)
-    _register(converter, needs_hooks, lambda kind: union_hooks(kind, _hooks))
-    return converter
-
-
-_CONVERTER: Final = _converter()
+CONVERTER: Final = Converter()
+"""The converter of replicated objects."""

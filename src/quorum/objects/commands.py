@@ -4,9 +4,8 @@ A command in the log is its name and its arguments by name, in CBOR, converted b
 annotations say. Arguments are encoded and decoded once before they are proposed, and the caller
 gets an error if that changes them. Results are checked in the same way, where they are made.
 
-Logs outlive releases, so names must be stable. A new command or argument has a version, and is
-refused until the cluster has switched to it (`Server.upgrade`). So no server receives a command
-that it does not support. New fields need no version; see `quorum.objects.schema_in_force`.
+Logs outlive releases, so names must be stable. Whatever a release adds is refused until all servers
+run that release; see `quorum.objects.schema_in_force`.
 """
 
 from __future__ import annotations
@@ -36,8 +35,9 @@ from quorum.objects.conversion import TYPES_ADVICE, Form
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
+from quorum.objects.schema_in_force import UNTIL_ALL
 from quorum.objects.shared_objects import share, shared_places
-from quorum.objects.translation import Translator
+from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
 
 P = ParamSpec("P")
@@ -149,6 +149,11 @@ class Command:
         return self._form("return")
 
     @property
+    def is_internal(self) -> bool:
+        """True for the library's own commands, which a new cluster applies before it has begun."""
+        return self.method.__name__.startswith("_quorum_")
+
+    @property
     def parameters(self) -> set[str]:
         """The names of the arguments that a caller may give."""
         return set(self._forms)
@@ -162,10 +167,6 @@ class Command:
     def result_schema(self) -> Schema:
         """The schema of the result."""
         return Schema.of_type(self._hints.get("return", Any))
-
-    @cached_property
-    def _encoded_schema(self) -> bytes:
-        return cbor2.dumps(self.arguments_schema.to_plain())
 
     def _form(self, name: str) -> Form:
         kind = self._hints.get(name, Any)
@@ -189,7 +190,7 @@ class Command:
     def encode_request(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Encode a client's call, with the schema that a server of an older release needs."""
         plain = self.plain_arguments(self.version, args, kwargs)
-        return cbor2.dumps([self.name_at(path), plain, self._encoded_schema])
+        return cbor2.dumps([self.name_at(path), plain, self.arguments_schema.encoded])
 
     def name_at(self, path: Path) -> str:
         """Return the name in the log, if this is a command of the part at this path."""
@@ -251,26 +252,20 @@ class Command:
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
         try:
-            return self._typed_result(loads_with_tuples(data))
+            plain = loads_with_tuples(data)
+            return read_answer(plain, self._result.typed, lambda: self.result_schema)
         except Exception as error:
             raise AppliedWithoutResult(
                 f"{self} was applied, but its result does not match its return annotation, "
                 f"{error!r:.200}: correct the annotation, or the method"
             ) from error
 
-    def _typed_result(self, plain: Any) -> Any:
-        try:
-            return self._result.typed(plain)
-        except Exception:  # noqa: BLE001 - a newer release may have added fields
-            return self._result.typed(Translator(None, self.result_schema).translate(plain))
-
     # The state machine's side.
 
     def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
         """Decode the arguments that `encode_request` has encoded, in any release."""
-        if schema is not None and schema != self._encoded_schema:
-            theirs = Schema.from_plain(cbor2.loads(schema))
-            plain = Translator(theirs, self.arguments_schema).translate(plain)
+        if schema is not None:
+            plain = read_request(plain, schema, self.arguments_schema)
         return self.arguments(plain)
 
     def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
@@ -307,10 +302,7 @@ class Command:
 
 
 def _too_new(what: str, since: int, version: int) -> str:
-    return (
-        f"{what} was added in version {since}, the cluster uses version {version}; nothing was "
-        f"written: once all servers run this release, call `await server.upgrade({since})`"
-    )
+    return f"{what} was added in version {since}, the cluster uses version {version}; {UNTIL_ALL}"
 
 
 @overload
@@ -342,8 +334,8 @@ def command(
         added: the version that added each later argument. Until the cluster uses that version, only
             the argument's default is accepted. Older entries use the default too, so never change
             it.
-        changed: the newest version that changed the method's behaviour, or that added a field or an
-            enum member to its types. For a new behaviour the method must check `Moment.version`.
+        changed: the newest version that changed the method's behaviour. The method must then choose
+            by `Moment.version`.
 
     Raises:
         TypeError: it is async or a generator, or its arguments cannot be passed by name.

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 import cbor2
 
 from quorum.errors import ConfigError
-from quorum.objects.cattrs_types import add_custom_type, cattrs_hooks
+from quorum.objects.cattrs_types import CONVERTER, Converter, add_custom_type
 from quorum.objects.custom_types import CUSTOM_TYPES, CustomType
 from quorum.objects.pydantic_models import is_model
 
@@ -30,13 +30,13 @@ TYPES_ADVICE: Final = (
 class Form:
     """The serializer for values of one type."""
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, converter: Converter = CONVERTER) -> None:
         """Raise TypeError if values of this type cannot be deserialized."""
         parameters = getattr(kind, "__parameters__", ())
         if parameters and not is_model(kind):  # unbound type variables accept any plain value
             kind = kind[(Any,) * len(parameters)]
         self._kind = None if kind is NoneType else kind
-        hooks = cattrs_hooks(self._kind, TYPES_ADVICE)
+        hooks = converter.hooks(self._kind, TYPES_ADVICE)
         self.plain = hooks.plain
         """Converts a value to types that CBOR supports."""
         self.typed = hooks.typed

@@ -18,12 +18,13 @@ def migration(version: int) -> Callable[[F], F]:
         def count_jobs(self) -> None:
             self.count = len(self.jobs)
 
-    It runs exactly once, at the same log entry on every replica, also if `Server.upgrade` is
-    repeated or skips the version. It must be deterministic, like a command. Keep it in all later
-    releases: servers replay their logs, and a new cluster begins at version 1.
+    It runs exactly once, at the same log entry on every replica, when all servers run this release.
+    It must be deterministic, like a command. Keep it in all later releases: servers replay their
+    logs, and a new cluster runs all migrations before its first command.
 
-    `Server.upgrade` first rehearses it on the real state, and discards the changes. If it raises
-    there, `upgrade` raises that error, and the cluster goes on at its old version.
+    The leader first rehearses it on the real state, and discards the changes. If it raises there,
+    the leader logs the error, and the cluster goes on at its old version. `Server.upgrade` tries
+    again, and raises that error.
 
     Raises:
         TypeError: the version is below 2, or the method is async or needs arguments.

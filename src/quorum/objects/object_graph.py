@@ -10,6 +10,7 @@ from decimal import Decimal
 from functools import cache, cached_property
 from itertools import chain
 from operator import methodcaller
+from types import MappingProxyType
 from typing import Any, Final
 
 import attrs
@@ -22,6 +23,9 @@ SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 
 DEPTH_MAX: Final = 200
 """Levels of nesting in a state or a result. More come too close to Python's recursion limit."""
+
+LOCAL: Final = "quorum.local"
+"""The key in the metadata of an attrs field that stays in its process, and counts as no field."""
 
 _SEQUENCES: Final = (list, tuple, deque)
 _DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
@@ -41,10 +45,16 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
     if is_model(kind):
         return tuple(model_types(kind))
     if attrs.has(kind):
-        return tuple(field.name for field in attrs.fields(kind))
+        return tuple(field.name for field in attrs.fields(kind) if LOCAL not in field.metadata)
     if dataclasses.is_dataclass(kind):
         return tuple(field.name for field in dataclasses.fields(kind))
     return None
+
+
+def local_fields(kind: Any) -> set[str]:
+    """Return the names of the fields that are marked with `LOCAL`."""
+    fields = attrs.fields(kind) if attrs.has(kind) else ()
+    return {field.name for field in fields if LOCAL in field.metadata}
 
 
 def has_more_values(root: object, limit: int) -> bool:
@@ -121,8 +131,10 @@ def _changed(value: object, copy: object) -> str:
 
 
 def _stands_for(value: object, copy: object) -> bool:
-    """Return whether a scalar of a subclass asks to be copied as a plain one, as a token does."""
+    """Return whether a copy may have another class, like the plain scalar for a token."""
     kind = type(copy)
+    if kind is MappingProxyType:  # how `catalog` reads a `Mapping`
+        return type(value) is dict
     return kind in SCALARS and isinstance(value, kind) and value.__reduce_ex__(4)[0] is kind
 
 
@@ -138,7 +150,7 @@ def _pairs(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
         has_equality = value.__class__.__eq__ is not object.__eq__
         content = custom.unstructure if has_equality else methodcaller("__getstate__")
         return [(..., content(value), content(copy))]
-    if isinstance(value, dict) and len(value) == len(copy):
+    if isinstance(value, dict | MappingProxyType) and len(value) == len(copy):
         keys = zip(value, value, copy, strict=True)
         return chain(keys, zip(value, value.values(), copy.values(), strict=True))
     if isinstance(value, _SEQUENCES) and len(value) == len(copy):
@@ -154,7 +166,7 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
     return tuple(
         name
         for name, part in vars(value).items()
-        if name not in fields
+        if name not in (*fields, *local_fields(type(value)))
         and (type(part) in SCALARS or isinstance(part, _DATA) or field_names(part.__class__))
         and not isinstance(getattr(type(value), name, None), cached_property)
     )

@@ -77,6 +77,8 @@ class ObjectSnapshots:
         data = b"".join(chunks)
         try:
             return self._decode(data)
+        except MachineTooOld:
+            raise
         except Exception as error:
             raise_if_local(error)
             raise MachineTooOld(
@@ -91,6 +93,7 @@ class ObjectSnapshots:
             plain, schema = cbor2.load(source), None
             if _SCHEMA_KEY in plain:
                 schema = SchemaInForce(plain.pop(_SCHEMA_KEY), self.schemas)
+                schema.check()
                 plain = schema.read(STATE, plain)
             elif _WRITER_KEY in plain:
                 plain = SchemaInForce(plain.pop(_WRITER_KEY), self.schemas).read(STATE, plain)

@@ -10,6 +10,7 @@ from typing import Any, NewType, TypeVar, get_args, get_origin, get_type_hints
 import attrs
 import cbor2
 
+from quorum.objects.object_graph import LOCAL, local_fields
 from quorum.objects.pydantic_models import (
     checked_type,
     is_json_value,
@@ -27,7 +28,7 @@ def field_hints(kind: Any) -> dict[str, Any]:
     given = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
     with suppress(NameError):  # then attrs has resolved them, or they are not needed
         given |= get_type_hints(kind)
-    return given
+    return {name: each for name, each in given.items() if name not in local_fields(kind)}
 
 
 def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
@@ -38,8 +39,19 @@ def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
         required = kind.__required_keys__
         return {name: None if name in required else _no_default for name in get_type_hints(kind)}
     if attrs.has(kind):
-        return {each.name: _attrs_default(each) for each in attrs.fields(kind)}
+        fields = (each for each in attrs.fields(kind) if LOCAL not in each.metadata)
+        return {each.name: _attrs_default(each) for each in fields}
     return {each.name: _dataclass_default(each) for each in dataclasses.fields(kind)}
+
+
+def has_factory(kind: Any, name: str) -> bool:
+    """Return whether a function makes the default of a field. Its result may vary."""
+    if is_model(kind):
+        return name not in kind.model_fields or kind.model_fields[name].default_factory is not None
+    if attrs.has(kind):
+        return type(attrs.fields_dict(kind)[name].default) is attrs.Factory
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    return any(each.name == name and callable(each.default_factory) for each in fields)
 
 
 def _attrs_default(field: Any) -> Callable[[], Any] | None:

@@ -17,8 +17,8 @@ number takes a `Moment`.
 **The snapshot** is the fields of the class (attrs or dataclass), by name. A field whose value has
 commands of its own is a part of the machine: in the log they are called `field.command`.
 
-**Releases.** Until an upgrade, everything is written in the schema that the cluster has recorded
-(see `quorum.objects.schema_in_force`). An upgrade calls the methods marked with `@migration`.
+**Releases.** Everything is written in the schema that the cluster has recorded (see
+`quorum.objects.schema_in_force`). A new version calls the methods marked with `@migration`.
 
 **An unknown command, argument or field** stops the server, because skipping it would make this
 replica diverge.
@@ -56,7 +56,14 @@ from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
 from quorum.objects.running import Running, context_of
-from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
+from quorum.objects.schema_in_force import (
+    STATE,
+    UNTIL_ALL,
+    SchemaInForce,
+    encode_schemas,
+    release_of,
+    result_key,
+)
 from quorum.objects.translation import Untranslatable
 from quorum.objects.tuples import dumps_with_tuples
 
@@ -94,6 +101,7 @@ class Replicated(StateMachine, Generic[S]):
         """The cluster's version at the last applied entry."""
         self.schema: SchemaInForce | None = None
         """The schema that the cluster has recorded; None before the version's first command."""
+        self._former: SchemaInForce | None = None
         self.in_thread = getattr(type(state), "in_thread", False) is True
         self._call_bytes_max = call_bytes_max
         self._commands = _commands(state, (), self.state_type)
@@ -109,6 +117,7 @@ class Replicated(StateMachine, Generic[S]):
         self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
+        self.release = release_of(self.schemas)
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
         self.version = max(
@@ -127,13 +136,16 @@ class Replicated(StateMachine, Generic[S]):
         schema = self.schema  # the machine's thread may change it
         if schema is None:
             first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
-            return first if len(first) <= self._call_bytes_max else cbor2.dumps([name, plain])
+            carries = len(first) <= self._call_bytes_max and not command.is_internal
+            return first if carries else cbor2.dumps([name, plain])
         if name not in schema:
-            raise self._not_upgraded(str(command), "since")
+            raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
         try:
             return cbor2.dumps([name, schema.write(name, plain)])
         except Untranslatable as error:
-            raise self._not_upgraded(f"{error} for {command}", "changed") from None
+            raise NotUpgraded(
+                f"{error} for {command} is new in this release; {UNTIL_ALL}"
+            ) from None
 
     def encode_schema(self) -> bytes:
         """Encode an entry that records this release's schema, and calls no command."""
@@ -187,11 +199,25 @@ class Replicated(StateMachine, Generic[S]):
         """True if a command takes a `Moment`, so that the state may depend on the time."""
         return any(command.moment is not None for _, command in self._commands.values())
 
+    @property
+    def is_in_force(self) -> bool:
+        """True if the cluster uses the version and the schemas of this release."""
+        schema = self.schema
+        return (
+            self.in_force == self.version and schema is not None and schema.release == self.release
+        )
+
+    @property
+    def is_new(self) -> bool:
+        """True if the cluster has applied no command, as far as this replica knows."""
+        return self.schema is None and self.in_force == 1
+
     # The state machine.
 
     def upgrade(self, version: int) -> None:
         """Switch to a version. The next command records the schema of the new version."""
         if version != self.in_force:
+            self._former = self.schema or self._former
             self.in_force, self.schema = version, None
 
     def migrate(self, version: int) -> None:
@@ -270,21 +296,14 @@ class Replicated(StateMachine, Generic[S]):
         return state
 
     def _install(self, state: S, schema: SchemaInForce | None) -> None:
-        self.state, self.schema = state, schema
+        self.state, self.schema, self._former = state, schema, None
 
-    def _not_upgraded(self, what: str, keyword: str) -> NotUpgraded:
-        version = max(self.version, self.in_force + 1)
-        declare = "" if version == self.version else f"write `@command({keyword}={version})`, and "
-        return NotUpgraded(
-            f"{what} is new in this release, and the cluster uses version {self.in_force}; nothing "
-            f"was written: {declare}once all servers run this release, call "
-            f"`await server.upgrade({version})`"
-        )
-
-    def _record_schema(self, data: bytes) -> SchemaInForce:
-        """Return the schema that a command carries. The first one of a version is recorded."""
+    def _record_schema(self, data: bytes, *, replace: bool) -> SchemaInForce:
+        """Return the schema that an entry carries. Of commands, a version's first records it."""
         schema = SchemaInForce(data, self.schemas)
-        self.schema = self.schema or schema
+        if replace or self.schema is None:
+            schema.check(self.schema or self._former)
+            self.schema, self._former = schema, None
         return schema
 
     def _encode_result(self, name: str, command: Command, result: Any) -> bytes | WithoutResult:
@@ -307,7 +326,9 @@ class Replicated(StateMachine, Generic[S]):
             name, plain, *carried = cbor2.loads(
                 payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH
             )
-            schema = self._record_schema(*carried) if carried else self.schema
+            schema = self._record_schema(*carried, replace=name == "") if carried else self.schema
+        except MachineTooOld:
+            raise
         except Exception as error:  # noqa: BLE001 - not made by `encode`, as every replica sees
             raise_if_local(error)
             name = plain = schema = None
@@ -322,7 +343,7 @@ class Replicated(StateMachine, Generic[S]):
             raise MachineTooOld(
                 f"entry {index} asks for {name!r}, which {type(self.state).__name__} does "
                 f"not have; this server stops before it. If others run a newer release, install it "
-                f"here, and bring new commands with `@command(since=...)`. If the method was "
+                f"here. If the method was "
                 f"renamed, keep its name in the log: `@command(name={name!r})`"
             )
         path, command = known
@@ -333,7 +354,7 @@ class Replicated(StateMachine, Generic[S]):
             raise MachineTooOld(
                 f"entry {index} asks for {command} with {plain!r:.200}, which it does not "
                 f"take, {error!r:.200}; this server stops before it. If others run a newer "
-                f"release, install it here, and bring new arguments with `@command(added=...)`. "
+                f"release, install it here. "
                 f"Else keep their names and types, and give new ones a default"
             ) from error
         if command.moment is not None:

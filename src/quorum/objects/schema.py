@@ -13,6 +13,7 @@ import inspect
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
+from functools import cached_property
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -31,7 +32,7 @@ from typing import (
 import attrs
 import cbor2
 
-from quorum.objects.conversion import Form
+from quorum.objects.cattrs_types import CONVERTER, Converter
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.object_graph import field_names
 from quorum.objects.records import (
@@ -39,6 +40,7 @@ from quorum.objects.records import (
     field_defaults,
     field_hints,
     filled,
+    has_factory,
     is_typeddict,
     meaning_of,
 )
@@ -57,6 +59,8 @@ class Field(NamedTuple):
     type: Type
     default: bytes | None
     """The default in CBOR, `UNKNOWN_DEFAULT`, or None if the field is required."""
+    from_factory: bool = False
+    """True if the default may differ between processes. Only the release itself knows this."""
 
 
 class Node(NamedTuple):
@@ -80,15 +84,15 @@ class Schema:
     nodes: Sequence[Node]
 
     @classmethod
-    def of_type(cls, kind: Any) -> Schema:
+    def of_type(cls, kind: Any, converter: Converter = CONVERTER) -> Schema:
         """Describe the values of an annotation."""
-        builder = _Builder()
+        builder = _Builder(converter)
         return cls(builder.type(kind), builder.nodes)
 
     @classmethod
     def of_arguments(cls, signature: inspect.Signature, hints: Mapping[str, Any]) -> Schema:
         """Describe the arguments of a method as a record."""
-        builder, fields = _Builder(), {}
+        builder, fields = _Builder(CONVERTER), {}
         for name, parameter in signature.parameters.items():
             required = parameter.default is parameter.empty
             default = None if required else constant(parameter.default)
@@ -112,13 +116,31 @@ class Schema:
 
     def to_plain(self) -> Any:
         """Return a value that CBOR can encode."""
-        return self.root, self.nodes
+        return self._plain(lambda default: default)
+
+    @cached_property
+    def encoded(self) -> bytes:
+        """The result of `to_plain`, in CBOR."""
+        return cbor2.dumps(self.to_plain())
+
+    @cached_property
+    def shape(self) -> bytes:
+        """Like `encoded`, but without the values of defaults: all servers of a release agree."""
+        return cbor2.dumps(self._plain(lambda default: default is None))
+
+    def _plain(self, of_default: Callable[[bytes | None], object]) -> Any:
+        def of_fields(fields: Mapping[str, Field]) -> Any:
+            return {name: (each.type, of_default(each.default)) for name, each in fields.items()}
+
+        rows = [(each.kind, each.parts, of_fields(each.fields), each.values) for each in self.nodes]
+        return self.root, rows
 
 
 class _Builder:
     """Collects the nodes of a schema."""
 
-    def __init__(self) -> None:
+    def __init__(self, converter: Converter) -> None:
+        self._converter = converter
         self.nodes: list[Node] = []
         self._records: dict[Any, Type] = {}
 
@@ -147,7 +169,8 @@ class _Builder:
         if make_default is None:
             return Field(self.type(kind), None)
         with suppress(Exception):  # a factory may raise anything
-            one, other = (cbor2.dumps(Form(kind).plain(make_default())) for _ in range(2))
+            plain = self._converter.get_unstructure_hook(kind)
+            one, other = (cbor2.dumps(plain(make_default())) for _ in range(2))
             if one == other:
                 return Field(self.type(kind), one)
         return Field(self.type(kind), UNKNOWN_DEFAULT)
@@ -178,10 +201,9 @@ class _Builder:
         held = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
         hints = field_hints(origin)
         fields = {tag: self.field(None, None)} if tag else {}
-        fields |= {
-            name: self.field(filled(hints.get(name, Any), held), default)
-            for name, default in field_defaults(origin).items()
-        }
+        for name, default in field_defaults(origin).items():
+            field = self.field(filled(hints.get(name, Any), held), default)
+            fields[name] = field._replace(from_factory=has_factory(origin, name))
         self.nodes[position] = Node("record", fields=fields)
         return (position,)
 

@@ -1,23 +1,28 @@
-"""The schema that a cluster has recorded for its replicated object, and how a release keeps to it.
+"""The schemas that a cluster has recorded, and how a release keeps to them.
 
-Annotations do not say which fields are new. So the first command at each version carries the schema
-of its server's release, and every replica records it as a part of the state. Until the next
-upgrade, all releases write commands, results and snapshots in that schema. A newer release leaves
-out the fields that it has added, and refuses values that the older one could not read.
+This is the one rule for releases, of replicated objects and of the features of `catalog`.
 
-An older release may also meet the schema of a newer one, if the newer one wrote the first command.
-It then ignores the fields that it does not know, as long as they have their defaults.
+Annotations do not say which fields are new. So the log records the schemas of a release: at first
+those of the cluster's founders, and then those of each release that all servers run (see
+`quorum.trio.releases`). Meanwhile all releases write commands, results and snapshots in the
+recorded schemas. A newer release leaves out the fields that it has added, and refuses values that
+the older one could not read. A release that would read stored values differently does not run.
+
+An older release may also meet the schemas of a newer one. It then ignores the fields that it does
+not know, as long as they have their defaults.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
+from hashlib import sha256
 from typing import Any, Final, TypeAlias
 
 import cbor2
 
+from quorum.errors import MachineTooOld
 from quorum.objects.schema import Schema
 from quorum.objects.translation import Translator, Untranslatable
 
@@ -27,10 +32,27 @@ Schemas: TypeAlias = Mapping[str, Schema]
 STATE: Final = ""
 """The key of the state's schema. That of a command's arguments is the command's name."""
 
+UNTIL_ALL: Final = (
+    "nothing was written: it works once all servers run this release, so upgrade or remove the "
+    "others. If all do, the leader's log says whether a migration has failed"
+)
+"""The advice for a call that uses something new."""
+
 
 def result_key(command: str) -> str:
     """Return the key of the schema of a command's result."""
     return f"{command}()"
+
+
+def stored_key(name: str) -> str:
+    """Return the key of the schema of one part of a state, such as a table."""
+    return f".{name}"
+
+
+def release_of(schemas: Schemas, versions: object = None) -> int:
+    """Return the digest by which servers report their release; see `StateMachine.release`."""
+    shapes = {key: schemas[key].shape for key in sorted(schemas)}
+    return int.from_bytes(sha256(cbor2.dumps([shapes, versions])).digest()[:8])
 
 
 def encode_schemas(schemas: Schemas) -> bytes:
@@ -59,6 +81,45 @@ class SchemaInForce:
     def has_unknown_fields(self) -> bool:
         """True if the recorded state has fields that this release lacks, and so cannot write."""
         return any(each.kind.endswith("field") for each in self._readers[STATE].differences())
+
+    @cached_property
+    def release(self) -> int:
+        """The `release_of` the recorded schemas."""
+        return release_of(self._recorded)
+
+    def check(self, previous: SchemaInForce | None = None) -> None:
+        """Raise `MachineTooOld` if this release would change what the recorded one has stored.
+
+        `previous` was in force before. The fields that it lacks were filled with our defaults.
+        """
+        for key in () if self.is_own else sorted(self._writers):
+            if key.endswith(result_key("")):
+                continue
+            for place, problem in self._unsafe_changes(key, previous):
+                where = f"`{key.removeprefix('.')}`" if key else "the state"
+                raise MachineTooOld(
+                    f"in this release `{place.removeprefix('.')}` in {where} {problem}. This "
+                    f"server stops, and its data is intact: start it with the former release, or "
+                    f"with a corrected one"
+                )
+
+    def _unsafe_changes(
+        self, key: str, previous: SchemaInForce | None
+    ) -> Iterator[tuple[str, str]]:
+        filled = previous._places(key, "field") if previous and key in previous else set()  # noqa: SLF001
+        # A default that is an object may only have gained fields, in either direction.
+        changed = {one.place for one in self._readers[key].differences() if one.kind == "default"}
+        for place, kind, fields in self._writers[key].differences():
+            if kind == "required field":
+                yield place, "is new, and lacks a default that is the same each time"
+            elif fields and fields[0].default and fields[1].default and place in changed:
+                is_stored = key == STATE or key.startswith(stored_key(""))
+                if place in filled or (is_stored and not fields[0].from_factory):
+                    recorded = f"{cbor2.loads(fields[1].default)!r:.60}"
+                    yield place, f"has another default than {recorded}, which would change data"
+
+    def _places(self, key: str, kind: str) -> set[str]:
+        return {each.place for each in self._writers[key].differences() if each.kind == kind}
 
     def write(self, key: str, plain: Any) -> Any:
         """Translate a value of this release for the cluster, or raise `Untranslatable`."""

@@ -7,14 +7,23 @@ the target does not know cannot be translated. Values are plain: converted, but 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, Literal, NamedTuple
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import cbor2
 
+from quorum.objects.cattrs_types import reads_answer
 from quorum.objects.pydantic_models import GIVEN
 from quorum.objects.records import as_key
 from quorum.objects.schema import Field, Node, Schema, Type
+from quorumkit.strict_cbor import STRICT
+
+T = TypeVar("T")
+
+SCHEMA_BYTES_MAX: Final = 32 * 1024
+UNION_MEMBERS_MAX: Final = 64
+"""The limits of a client's schema, which bound the time of a translation."""
 
 _SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
     "NoneType": type(None),
@@ -26,6 +35,7 @@ _SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
 }
 _SEQUENCES: Final = (list, tuple, set, frozenset)
 _UNKNOWN: Final = Node("any")
+_NO_FIELD: Final = Field((), None)
 
 
 class Untranslatable(ValueError):
@@ -108,7 +118,7 @@ class Translator:
     def _record(self, value: Mapping[str, Any], ours: Node, theirs: Node) -> dict[str, Any]:
         translated = dict.fromkeys(name for name in theirs.fields if name in value)  # their order
         for name, item in value.items():
-            source, default = ours.fields.get(name, ((), None))
+            source, default, _ = ours.fields.get(name, _NO_FIELD)
             if name in theirs.fields:
                 translated[name] = self._part(name, item, source, theirs.fields[name].type)
             elif name == GIVEN and ours.kind == "record":
@@ -168,7 +178,7 @@ class Translator:
             yield Difference(place, "order")
         for source, target in zip(ours.parts, theirs.parts, strict=True):
             yield from self._differences(source, target, f"{place}[...]", seen)
-        for name, (source, default) in ours.fields.items():
+        for name, (source, default, _) in ours.fields.items():
             inner = f"{place}.{name}"
             if name not in theirs.fields:
                 yield Difference(inner, "field" if default else "required field")
@@ -195,6 +205,37 @@ class Translator:
         return (
             other if _most_similar(self._target.nodes[other], self._source, source) == one else None
         )
+
+
+def read_answer(plain: Any, typed: Callable[[Any], T], schema: Callable[[], Schema]) -> T:
+    """Convert an answer, which may be from a newer release than the reader's own `schema`.
+
+    Unknown fields are then left out, and an enum gets an object for each unknown member.
+    """
+    with suppress(Exception):  # the second attempt raises it again
+        return typed(plain)
+    token = reads_answer.set(True)
+    try:
+        return typed(Translator(None, schema()).translate(plain))
+    finally:
+        reads_answer.reset(token)
+
+
+def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
+    """Translate a request from the encoded schema of its sender; raise ValueError if it cannot be.
+
+    So a client may have new fields before the server has, as long as they have their defaults.
+    """
+    if sender == own.encoded:
+        return plain
+    if len(sender) > SCHEMA_BYTES_MAX:
+        return plain  # new fields are then refused
+    theirs = Schema.from_plain(cbor2.loads(sender, **STRICT))
+    fields = (each.type for node in theirs.nodes for each in node.fields.values())
+    parts = (each for node in theirs.nodes for each in node.parts)
+    if max(map(len, (theirs.root, *fields, *parts))) > UNION_MEMBERS_MAX:
+        return plain
+    return Translator(theirs, own).translate(plain)
 
 
 def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:

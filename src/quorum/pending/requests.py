@@ -185,10 +185,11 @@ class Pending(Generic[F, S]):
         self.on_request()
         return waiter
 
-    def upgrade(self, version: int, rehearsed: Index | None = None) -> F:
+    def upgrade(self, version: int, rehearsed: Index | None = None, *, founding: bool = False) -> F:
         """Request that the cluster uses a version of the machine from now on."""
         waiter = self._new_waiter()
-        self._events.append(UpgradeProposed(self._ask(Group([waiter])), version, rehearsed))
+        tag = self._ask(Group([waiter]))
+        self._events.append(UpgradeProposed(tag, version, rehearsed, founding))
         self.on_request()
         return waiter
 

@@ -117,18 +117,12 @@ def _unsafe_changes(old: Replicated[Any], new: Replicated[Any]) -> Iterator[str]
 
 
 def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> Iterator[str]:
-    (path, command), following = new.find_by_name(name), old.version + 1
     if name not in old.command_names:
-        is_in_new_part = path not in old.paths and new.version >= following
-        if command.since < following and not is_in_new_part:
-            yield f"the command `{name}` is new: write `@command(since={following})`"
         return
+    _, command = new.find_by_name(name)
     _, former = old.find_by_name(name)
     if command.since != former.since or not former.added.items() <= command.added.items():
         yield f"the command `{name}` has other versions in `since` or `added`: keep them"
-    for argument in sorted(command.parameters - former.parameters):
-        if command.added.get(argument, 1) < following:
-            yield f'`{argument}` of `{name}` is new: write `added={{"{argument}": {following}}}`'
     for argument in sorted((command.added.keys() - former.added.keys()) & former.parameters):
         yield f"`{argument}` of `{name}` is not new: remove it from `added`"
     yield from _unsafe_types(old, new, name, f"the arguments of `{name}`")
@@ -136,13 +130,7 @@ def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> It
 
 
 def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: str) -> Iterator[str]:
-    gained = dict(_GAINED)
-    if new.version == old.version:
-        gained["member"] = (
-            "has a new member of its enum or union, which is refused until an upgrade: mark the "
-            f"commands that use it with `@command(changed={old.version + 1})`"
-        )
-    for source, target, problems in ((old, new, _LOST), (new, old, gained)):
+    for source, target, problems in ((old, new, _LOST), (new, old, _GAINED)):
         for found in Translator(source.schemas[key], target.schemas[key]).differences():
             _, is_tag, name = found.place.rpartition(f".{TAG_PREFIX}")
             if is_tag:

@@ -30,8 +30,8 @@ from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.pending.futures import differs
 from quorum.storage import Storage
-from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
+from quorum.trio.releases import encode_call, put_in_force
 from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, indeterminate, retry
 from quorum.trio.server import Server, open_server, watch_turn
@@ -348,7 +348,7 @@ async def open_replica(
         open_claims(timeout) as claims,
     ):
         session = LocalClient(server, machine, random or Random(), claims)
-        nursery.start_soon(record_schema, server, machine)
+        nursery.start_soon(put_in_force, server, machine)
         machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))

@@ -212,6 +212,8 @@ class Server:
     async def upgrade(self, version: int) -> None:
         """Switch the cluster to this version of the state machine (`StateMachine.version`).
 
+        The leader of `open_replica` does this by itself, once all servers run the same release.
+
         Raises `ChangeRefused` unless the machines of all members and learners understand the
         version; its text names those that do not. The switch is complete when this returns, and
         cannot be undone. Any server accepts the request, and repeating it is harmless.
@@ -224,9 +226,12 @@ class Server:
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
+        await self._upgrade(version, founding=False)
+
+    async def _upgrade(self, version: int, *, founding: bool) -> None:
         if self.before_upgrade is not None:
             await self.before_upgrade()
-        await upgrade(self._loop, version)
+        await upgrade(self._loop, version, founding=founding)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """Transfer leadership to a voter, once it has the whole log (thesis 3.10).
@@ -503,6 +508,7 @@ async def open_server(
             now=trio.current_time(),
             random=random or Random(),
             machine_version=machine.version,
+            machine_release=machine.release,
             searching=isinstance(links, FindsCluster),
             applied=kept.index if kept else 0,
         )

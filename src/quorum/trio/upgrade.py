@@ -18,35 +18,35 @@ UPGRADE_TIMEOUTS: Final = 4
 """Election timeouts for which a request that was refused is repeated."""
 
 
-async def upgrade(loop: Loop, version: int) -> None:
+async def upgrade(loop: Loop, version: int, *, founding: bool) -> None:
     """See `Server.upgrade`."""
     config = loop.config
     await trio.sleep(2 * config.heartbeat)  # a server may just have gone back to an old release
     deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
     while trio.current_time() < deadline:
         with suppress(ChangeRefused, NotLeader):
-            return await _attempt(loop, version)
+            return await _attempt(loop, version, founding=founding)
         await trio.sleep(config.heartbeat)
-    return await _attempt(loop, version)
+    return await _attempt(loop, version, founding=founding)
 
 
-async def _attempt(loop: Loop, version: int) -> None:
+async def _attempt(loop: Loop, version: int, *, founding: bool) -> None:
     pending, machine, rehearsed = loop.pending, loop.host.machine, None
     if rehearsal := machine.rehearsal(version):
-        await pending.upgrade(version, NOT_REHEARSED).wait()
+        await pending.upgrade(version, NOT_REHEARSED, founding=founding).wait()
         rehearsed = loop.applier.index
         async with background_tasks() as nursery:
             nursery.start_soon(_renew_pause, loop, version)
             error = await _error_of(loop, rehearsal)
         if error is not None:
             with suppress(QuorumError):  # the pause also ends by itself
-                await pending.upgrade(loop.applier.version).wait()
+                await pending.upgrade(loop.applier.version, founding=founding).wait()
             text = (
                 f"{type(error).__name__}: {error}; the migration to version {version} has changed "
                 f"nothing: correct the data or the migration, then upgrade again"
             )
             raise as_own_type(CommandFailed(text, details=details_of(error))) from error
-    await pending.upgrade(version, rehearsed).wait()
+    await pending.upgrade(version, rehearsed, founding=founding).wait()
 
 
 async def _renew_pause(loop: Loop, version: int) -> None:

@@ -39,7 +39,7 @@ from quorum import (
 from quorum.batteries import Set
 from quorum.core.messages import Entries
 from quorum.machine.state_machine import succeeded
-from quorum.objects.cattrs_types import cattrs_hooks
+from quorum.objects.cattrs_types import CONVERTER
 from quorum.objects.commands import NotUpgraded, command_of
 from quorum.objects.unions import union_hooks
 from quorum.testing import check_upgrade
@@ -300,7 +300,7 @@ def test_a_result_without_exact_annotation_keeps_its_tuples_and_lists(kind):
 def test_the_order_of_a_union_does_not_change_its_encoding():
     """Python treats the two orders as equal, so a cache may hand out either."""
     one, other = (
-        union_hooks(kind, lambda part: cattrs_hooks(part, ""))
+        union_hooks(kind, lambda part: CONVERTER.hooks(part, ""))
         for kind in (list[int] | list[str], list[str] | list[int])
     )
     for value in ([], [1], ["a"]):

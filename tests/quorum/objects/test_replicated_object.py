@@ -304,7 +304,7 @@ def test_a_new_command_is_refused_until_the_cluster_is_upgraded():
 
     with pytest.raises(ValueError, match=r"`fee` of NewAccount.deposit was added in version 2"):
         known.encode((), 1, (5, 1), {})
-    with pytest.raises(ValueError, match=r"once all servers run this release, call .*upgrade\(2\)"):
+    with pytest.raises(ValueError, match="once all servers run this release"):
         fresh.encode((), 1, (), {})
     assert (1, 3) == (old.version, Replicated(NewAccount()).version)
 

@@ -93,6 +93,9 @@ CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
         release(marks={"changed": 2}, job=(Job | None, Job())),
         release(with_fee, {"added": {"fee": 2}}),
         release(more=reset(since=2)),
+        release(more=reset()),
+        release(with_fee),
+        release(kind=(NewKind, NewKind.FAST)),
         release(more={"begin": migration(2)(lambda _: None)}, lock=(Lock, Factory(Lock))),
         release(more={"clear": migration(2)(lambda self: setattr(self, "total", 0))}),
     ],
@@ -109,11 +112,8 @@ def test_documented_changes_pass(new):
         (release(job=(RenamedJob, RenamedJob())), "`job.name` in the state was removed"),
         (release(total=(str, "")), "`total` in the state has another type"),
         (release(total=(int, 1)), "`total` in the state has another default"),
-        (release(kind=(NewKind, NewKind.FAST)), r"new member .*changed=2"),
         (release(marks={"name": "plus"}), "the command `add` was removed"),
         (release(marks={"since": 2}), "other versions in `since`"),
-        (release(more=reset()), r"`reset` is new: write `@command\(since=2\)`"),
-        (release(with_fee), "`fee` of `add` is new"),
         (release(with_other_default), "`times` in the arguments of `add` has another default"),
         (release(without_times), "`times` in the arguments of `add` was removed"),
         (release(doubling), "has another result or effect"),
@@ -132,9 +132,9 @@ def test_other_changes_are_named(new, words):
 
 
 def test_a_version_cannot_be_used_twice():
-    """A command of a version that is in force would reach the older servers at once."""
+    """A migration to a version that is in force would never run."""
     second = release(marks={"changed": 2})
-    with pytest.raises(MachineFailed, match="since=3"):
-        check_upgrade(second, release(marks={"changed": 2}, more=reset(since=2)))
+    with pytest.raises(MachineFailed, match=r"@migration\(3\)"):
+        check_upgrade(second, release(more={"late": migration(2)(lambda _: None)}))
     with pytest.raises(MachineFailed, match="the version is lower"):
         check_upgrade(second, Old)

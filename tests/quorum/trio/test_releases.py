@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import define, field
+from attrs import define, field, make_class
 
 from quorum import (
     NOW,
@@ -34,6 +34,7 @@ from quorum import (
     open_replica,
     open_server,
 )
+from quorum.batteries import Value
 from quorum.trio.retry import retry
 
 NAMES = ("ann", "bob", "cem")
@@ -101,6 +102,19 @@ class New:
         return len(self.jobs)
 
 
+@define
+class Wider:
+    """Has new fields, and declares no version."""
+
+    paused: bool = False
+    jobs: list[NewJob] = field(factory=list)
+
+    @command
+    def add(self, job: NewJob) -> NewJob:
+        self.jobs.append(job)
+        return job
+
+
 class Cluster:
     """Three servers that can be restarted with any release. A server's error fails the test."""
 
@@ -150,7 +164,7 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
     ann = await cluster.start(New, "ann")
     for words, call in (
         (
-            r"`job.priority` = 5 for New.add is new.*upgrade\(3\)",
+            r"`job.priority` = 5 for New.add is new.*once all servers",
             (New.add, NewJob("a", priority=5)),
         ),
         ("`job.kind` = 'slow'", (New.add, NewJob("a", NewKind.SLOW))),
@@ -190,11 +204,11 @@ async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, a
 async def test_a_cluster_that_began_with_the_new_release_can_go_back(nursery, autojump_clock):
     """The old release skips the new fields in the log and in snapshots, and is not reported."""
     cluster = Cluster(nursery)
-    ann = await cluster.start(New, *NAMES)
-    await ann.do(New.add, NewJob("first"))
+    ann = await cluster.start(Wider, *NAMES)
+    await ann.do(Wider.add, NewJob("first"))
     await ann.server.take_snapshot()
     await cluster.start(Old, "ann")
-    await cluster.replicas["bob"].do(New.add, NewJob("second"))
+    await cluster.replicas["bob"].do(Wider.add, NewJob("second"))
     await cluster.replicas["ann"].do(Old.add, Job("third"))
     await trio.sleep(30)
     assert ["first", "second", "third"] == await cluster.names()
@@ -239,8 +253,9 @@ async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster, autoj
     assert [job, job] == await cluster.replicas["cem"].read(lambda it: it.jobs)
 
 
-async def test_an_upgrade_is_refused_just_after_a_rollback(cluster, autojump_clock):
+async def test_an_upgrade_is_refused_just_after_a_rollback(cluster, autojump_clock, monkeypatch):
     """The leader still has the server's report from before its restart."""
+    monkeypatch.setattr("quorum.trio.releases.may_put_in_force", lambda *_, **__: False)
     await cluster.start(New, *NAMES)
     await cluster.names()
     leader = cluster.replicas[await cluster.replicas["ann"].server.wait_leader()].server
@@ -484,3 +499,46 @@ async def test_an_idle_cluster_records_its_schema(nursery, autojump_clock):
     ann = await cluster.start(New, "ann")
     with pytest.raises(ValueError, match="nothing was written"):
         await ann.do(New.add, NewJob("first", priority=1))
+
+
+async def test_the_version_rises_with_the_last_server(cluster, autojump_clock):
+    """Nobody calls `upgrade`."""
+    ann = await cluster.start(New, "ann", "bob")
+    await trio.sleep(10)
+    assert 1 == ann.server.statistics().version
+    await (await cluster.start(New, "cem")).do(New.add, NewJob("second"))
+    await trio.sleep(2)
+    await ann.do(New.clear)
+    assert [1, -1] == await ann.read(lambda it: it.migrated)
+
+
+async def test_a_failed_migration_is_logged_and_not_repeated(cluster, autojump_clock, caplog):
+    """Each rehearsal pauses the writes."""
+    await cluster.replicas["ann"].do(Old.add, Job("first"))
+    await cluster.start(Strict, *NAMES)
+    await trio.sleep(60)
+    assert 1 == caplog.text.count("a migration has failed: LookupError: a name occurs twice")
+
+
+@pytest.mark.parametrize("names", [NAMES, NAMES[:2]], ids=["all", "a majority"])
+async def test_a_new_cluster_begins_at_the_newest_version(nursery, autojump_clock, names):
+    """Its migrations run before its first command."""
+    ann = await Cluster(nursery).start(New, *names)
+    await ann.do(New.add, NewJob("first"))
+    assert [0, 0] == await ann.read(lambda it: it.migrated)
+
+
+async def test_the_value_in_a_battery_can_gain_a_field(nursery, autojump_clock):
+    """Nobody could mark `Value.put`, which is a method of the library."""
+
+    def release(kind):
+        return make_class("App", {"job": field(factory=Value)}, class_body={
+            "__annotations__": {"job": Value[kind]}
+        })  # fmt: skip
+
+    cluster, job = Cluster(nursery), NewJob("a", priority=5)
+    ann = await cluster.start(release(Job), *NAMES)
+    await ann.part(lambda it: it.job).do(Value.put, Job("a"))
+    ann = await cluster.start(release(NewJob), *NAMES)
+    await ann.part(lambda it: it.job).do(Value.put, job)
+    assert job == await cluster.replicas["cem"].read(lambda it: it.job.value)

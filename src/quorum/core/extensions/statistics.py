@@ -6,6 +6,7 @@ from attrs import frozen
 
 from quorum.core.effects import Role
 from quorum.core.extensions import readiness
+from quorum.core.extensions.versions import other_releases
 from quorum.core.lease import lease_end
 from quorum.core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
 from quorum.core.state import Difference, State
@@ -43,6 +44,8 @@ class Statistics:
     """The state machine version of the newest committed entry or snapshot."""
     versions: tuple[tuple[NodeId, int], ...]
     """When leading: the highest version that each follower supports; 0 if unknown."""
+    other_releases: tuple[NodeId, ...]
+    """When leading: the followers that have reported another version or other types than ours."""
     caught_up: bool
     """True once the state machine has caught up with the commit index since the server started
     or last received a snapshot."""
@@ -101,6 +104,7 @@ def statistics_of(state: State) -> Statistics:
         uncommitted_bytes=state.uncommitted_bytes,
         version=log.version_at(state.commit),
         versions=tuple((name, peer.version) for name, peer in state.peers.items()),
+        other_releases=other_releases(state),
         caught_up=state.caught_up,
         keeps_up=readiness.keeps_up(state),
         removed=state.removed,

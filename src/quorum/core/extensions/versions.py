@@ -28,7 +28,7 @@ from typing import Final
 from quorum.core import forwarding
 from quorum.core.effects import Admit, Refusal
 from quorum.core.events import NOT_REHEARSED, UpgradeProposed
-from quorum.core.messages import Index, Kind
+from quorum.core.messages import Index, Kind, NodeId
 from quorum.core.state import Pause, State
 
 PAUSE_TIMEOUTS: Final = 4
@@ -45,7 +45,7 @@ def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.version < state.log.version:
         state.refuse(event.tag, Refusal.PASSED)
-    elif too_old := _too_old(state, event.version):
+    elif too_old := _too_old(state, event):
         state.refuse(event.tag, Refusal.TOO_OLD, too_old)
     elif rehearsed == NOT_REHEARSED:
         _pause(state, event)
@@ -70,12 +70,19 @@ def _is_paused_since(state: State, index: Index) -> bool:
     return state.pause is not None and state.is_paused and state.pause.first <= index
 
 
-def _too_old(state: State, wanted: int) -> str:
+def other_releases(state: State) -> tuple[NodeId, ...]:
+    """Return the members that have reported another release than ours; leaders only."""
+    ours = state.machine_version, state.machine_release
+    peers = state.peers.items()
+    return tuple(name for name, it in peers if it.version and (it.version, it.release) != ours)
+
+
+def _too_old(state: State, event: UpgradeProposed) -> str:
     """Name the members that are not known to support a version, if there are any; leaders only."""
     known = {name: peer.version for name, peer in state.peers.items()}
     known[state.id] = state.machine_version
     return ", ".join(
         f"{name} has version {version}" if version else f"{name} has not answered"
         for name, version in sorted(known.items())
-        if version < wanted
+        if version < event.version and (version or not event.founding)
     )

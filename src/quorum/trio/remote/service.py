@@ -33,7 +33,7 @@ from quorum.objects.failures import details_of
 from quorum.objects.replicated_object import Replicated, part_of
 from quorum.objects.tuples import dumps_with_tuples
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorum.trio.calls import encode_call
+from quorum.trio.releases import encode_call
 from quorum.trio.remote import protocol
 from quorum.trio.remote.methods import find_query
 from quorum.trio.server import Server, open_current_snapshot, watch_turn

@@ -1,0 +1,99 @@
+"""Puts a release in force once all servers run it, and encodes calls in the release in force.
+
+Each follower reports its version and a digest of its schemas to the leader. When all reports equal
+the leader's own, it switches to that version and records those schemas. `catalog` does the same for
+its features, by `may_put_in_force`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from logging import ERROR
+from typing import Any, Final
+
+import trio
+
+from quorum.errors import CommandFailed, QuorumError
+from quorum.objects.commands import Command, NotUpgraded, Path
+from quorum.objects.replicated_object import Replicated
+from quorum.trio.server import Server
+from quorumkit.event_log import log_event
+
+RELEASE_SECONDS: Final = 0.5
+"""The interval at which a leader looks at the reports. A first command may record the schema."""
+
+WAIT_SECONDS: Final = 2.0
+"""A call waits so long for its release, which the leader may be about to put in force."""
+
+POLL_SECONDS: Final = 0.02
+"""The interval at which it looks meanwhile."""
+
+
+def may_put_in_force(server: Server, *, founding: bool) -> bool:
+    """Return whether this server leads, and all members have reported its own release.
+
+    A new cluster does not wait for members that have never answered.
+    """
+    statistics = server.statistics()
+    all_answered = founding or all(version for _, version in statistics.versions)
+    return server.is_leader and all_answered and not statistics.other_releases
+
+
+async def encode_call(
+    machine: Replicated[Any],
+    read_barrier: Callable[[], Awaitable[object]],
+    *call: *tuple[Path, Command, Sequence[Any], Mapping[str, Any]],
+) -> bytes:
+    """Return `Replicated.encode_call`, after a read barrier if the machine may be outdated.
+
+    A server that lags, or has just restarted, may not know the release in force. The first command
+    of a new cluster waits until that has switched to the newest version.
+    """
+    with suppress(NotUpgraded):
+        schema, encoded = machine.schema, machine.encode_call(*call)
+        if schema is not None and schema is machine.schema:  # a thread may apply meanwhile
+            return encoded
+    await read_barrier()
+    deadline = trio.current_time() + WAIT_SECONDS
+    while trio.current_time() < deadline:
+        if not (machine.is_new and machine.version > 1) or call[1].is_internal:
+            with suppress(NotUpgraded):
+                return machine.encode_call(*call)
+        await trio.sleep(POLL_SECONDS)
+    return machine.encode_call(*call)
+
+
+async def put_in_force(server: Server, machine: Replicated[Any]) -> None:
+    """As the leader, put this release in force when all servers run it; until cancelled.
+
+    A migration that has failed is not repeated, because each rehearsal pauses the writes.
+    """
+    has_failed = False
+    while True:
+        is_awaited = machine.is_new and machine.version > 1 and not has_failed
+        await trio.sleep(POLL_SECONDS if is_awaited else RELEASE_SECONDS)
+        if not server.is_leader or machine.is_in_force:
+            continue
+        try:
+            await _attempt(server, machine, migrate=not has_failed)
+        except CommandFailed as error:
+            has_failed = True
+            text = "the cluster keeps its version, because a migration has failed: %(error)s"
+            log_event(ERROR, "migration_failed", text, error=str(error))
+        except (QuorumError, ValueError):  # ValueError: the schema is too large for a command
+            await trio.sleep(RELEASE_SECONDS)
+
+
+async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -> None:
+    if machine.schema is not None and not may_put_in_force(server, founding=False):
+        return
+    await server.read_barrier()
+    founding = machine.is_new
+    is_agreed = may_put_in_force(server, founding=founding)
+    if is_agreed and migrate and machine.in_force < machine.version:
+        await server._upgrade(machine.version, founding=founding)  # noqa: SLF001 - of this package
+    # Some schema is needed at once: else the first command might come from the next release.
+    is_due = is_agreed and machine.in_force == machine.version and not machine.is_in_force
+    if is_due or machine.schema is None:
+        await server.propose(machine.encode_schema())
