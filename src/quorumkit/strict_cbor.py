@@ -19,3 +19,35 @@ STRICT: Final[dict[str, Any]] = {
     "strict_hashable_types": True,
 }
 """Keyword arguments of `cbor2.loads`. Our protocols use nothing that they refuse."""
+
+BIGNUM_BYTES_MAX: Final = 512
+"""The size of an integer, also in a decimal number."""
+ANY_KEYS_BYTES_MAX: Final = 32 * 1024
+"""Larger data may have only texts and bytes as keys, because the hashes of others can collide."""
+
+_CHEAP_TAGS: Final = frozenset({0, 1, 4, 37, 52, 54, 100, 260, 261, 1004})
+"""Times, decimal numbers, UUIDs and IP addresses."""
+
+
+class _ValueTags(NoTags):
+    def __missing__(self, tag: int) -> NoReturn:
+        if tag in _CHEAP_TAGS:
+            raise KeyError(tag)  # so cbor2 decodes it
+        super().__missing__(tag)
+
+
+def _bignum(data: bytes, _immutable: bool) -> int:  # noqa: FBT001 - called by cbor2
+    if not isinstance(data, bytes) or len(data) > BIGNUM_BYTES_MAX:
+        raise ValueError(f"an integer has at most {BIGNUM_BYTES_MAX} bytes")
+    return int.from_bytes(data)
+
+
+_LARGE: Final = STRICT | {
+    "semantic_decoders": _ValueTags({2: _bignum, 3: lambda *arguments: ~_bignum(*arguments)})
+}
+_SMALL: Final = _LARGE | {"strict_hashable_types": False}
+
+
+def options_for_values(size: int) -> dict[str, Any]:
+    """Return `STRICT` with what an application's types need, for data of this size."""
+    return _SMALL if size <= ANY_KEYS_BYTES_MAX else _LARGE

@@ -42,7 +42,7 @@ class LocalReplica:
 
     def restart(self, epoch: str = "epoch") -> None:
         """Forget the clients, as another server would."""
-        replica = Replica(RaftServer(self._name), self.registry, epoch, lambda _: {})  # type: ignore[arg-type]
+        replica = Replica(RaftServer(self._name), self.registry, epoch)  # type: ignore[arg-type]
         self.subscriptions = Subscriptions(replica)
         self._handlers = {**replica.handlers(), **handlers_of(self.subscriptions)}
         self._nursery.start_soon(replica.run)

@@ -37,7 +37,7 @@ from catalog.store.leases import ExpireRow, LeaseClock
 from catalog.store.replica import Replica
 from catalog.store.schema import Schema
 from catalog.store.store import ReplicatedStore
-from catalog.store.versions import RaiseVersions, higher
+from catalog.store.versions import RaiseVersions
 from catalog.watch.subscriptions import BaseSubscription
 from quorum import MachineTooOld
 from tests.sabotage import datacenters
@@ -310,7 +310,7 @@ def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
 )
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The server port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog.rpc.codec.STRICT", {})
+    patch.setattr("catalog.rpc.codec.options_for_values", lambda _size: {})
 
 
 # --- the store and the versions of features ---------------------------------------------------
@@ -345,7 +345,7 @@ def unknown_entry_skipped(patch: pytest.MonkeyPatch) -> None:
 )
 def new_command_accepted_early(patch: pytest.MonkeyPatch) -> None:
     """An upgraded leader appends a command that other servers do not know."""
-    patch.setattr(ReplicatedStore, "lacks_versions", lambda *_: {})
+    patch.setattr(ReplicatedStore, "entry_of", lambda _store, _command, payload: payload)
 
 
 @broken(
@@ -357,11 +357,7 @@ def new_command_accepted_early(patch: pytest.MonkeyPatch) -> None:
 )
 def version_raised_by_the_leader_alone(patch: pytest.MonkeyPatch) -> None:
     """A leader puts its own versions in force, whatever the other servers support."""
-
-    def sabotaged(replica: Replica) -> dict[str, int]:
-        return higher(replica.store.supported, replica.store.recorded_versions)
-
-    patch.setattr(Replica, "_higher_versions", sabotaged)
+    patch.setattr("catalog.store.replica.may_put_in_force", lambda server, **_: server.is_leader)
 
 
 @broken(

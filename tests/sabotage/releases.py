@@ -67,3 +67,24 @@ def migration_not_rehearsed(patch):
 def outdated_rehearsal_accepted(patch):
     """Writes the version entry although commands have followed the rehearsal."""
     patch.setattr(versions, "_is_paused_since", lambda _state, _index: True)
+
+
+CHANGES = "tests/compatibility/test_changes.py"
+
+
+@broken(Named(f"{CHANGES}::test_a_release_that_would_change_data_does_not_run"))
+def changed_default_accepted(patch):
+    """Runs a release that has other defaults than the recorded one."""
+    patch.setattr(SchemaInForce, "check", lambda *_, **__: None)
+
+
+@broken(Named(f"{CHANGES}::test_an_addition_works_once_all_servers_have_it"))
+def other_releases_overlooked(patch):
+    """Records the leader's schema while other servers have an older one."""
+    patch.setattr("quorum.core.extensions.statistics.other_releases", lambda _state: ())
+
+
+@broken(Named(f"{TESTS}::test_a_new_cluster_begins_at_the_newest_version"))
+def first_command_does_not_wait(patch):
+    """Applies the first command of a new cluster before its migrations."""
+    patch.setattr("quorum.trio.releases.WAIT_SECONDS", 0)

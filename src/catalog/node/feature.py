@@ -41,7 +41,8 @@ class Feature:
     commands: Sequence[type[Command[Any]]] = ()
     queries: Sequence[type[Query[Any]]] = ()
     version: int = field(default=1, kw_only=True, validator=ge(1))
-    """The highest version that this code supports; see `Command.since` and `Store.version`."""
+    """The highest version that this code supports; only a change of behaviour needs a new one.
+    See `Store.version`."""
     requests: Sequence[type[Request[Any]]] = field(default=(), kw_only=True)
     """Further requests, which the feature's parts answer."""
     on_agent: Sequence[Callable[[RunningNode], Part]] = field(default=(), kw_only=True)

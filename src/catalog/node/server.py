@@ -30,6 +30,7 @@ from catalog.store.query import Query
 from catalog.store.replica import Replica
 from catalog.store.store import ReplicatedStore
 from catalog.watch.server import Subscriptions
+from quorum.trio.releases import RELEASE_SECONDS
 from quorumkit.nursery import background_tasks
 
 log = logging.getLogger("catalog")
@@ -40,8 +41,6 @@ T = TypeVar("T")
 LeaderWork: TypeAlias = Callable[["RunningServer"], Awaitable[float | None]]
 """See `Feature.on_leader`."""
 
-VERSIONS_SECONDS: Final = 5.0
-"""Interval at which the leader looks whether the removal of a server lets it raise versions."""
 FAULT_SECONDS: Final = 5.0
 """Pause after an unexpected error in `Feature.on_leader`."""
 RESTORES: Final = ("", "", "")
@@ -86,7 +85,7 @@ class RunningServer:
         self._started = trio.current_time()
         self.db = db
         """The tables of this replica. Only commands may change them."""
-        self.replica = Replica(raft, db, raft.statistics().cluster_id, node.agents.common_features)
+        self.replica = Replica(raft, db, raft.statistics().cluster_id)
         settings = AutopilotSettings(self.replica, config.autopilot)
         self.autopilot = Autopilot(
             raft,
@@ -184,7 +183,7 @@ class RunningServer:
             nursery.start_soon(self.expiry.run)
             for part in self.parts:
                 nursery.start_soon(part.run)
-            nursery.start_soon(self.while_leading, self._raise_versions)
+            nursery.start_soon(self.while_leading, self._put_in_force)
             for work in self._leader_work:
                 nursery.start_soon(self.while_leading, partial(self._do_work, work))
 
@@ -211,9 +210,9 @@ class RunningServer:
             log.exception("the leader's work failed, and is repeated in %g s", FAULT_SECONDS)
             return FAULT_SECONDS
 
-    async def _raise_versions(self) -> float:
-        await self.replica.raise_versions()
-        return VERSIONS_SECONDS
+    async def _put_in_force(self) -> float:
+        await self.replica.put_in_force()
+        return inf if self.db.is_in_force else RELEASE_SECONDS
 
 
 class ServerTask:

@@ -1,46 +1,37 @@
-"""Commands and values as CBOR (RFC 8949), without any conversion of types.
+"""Commands and values as CBOR (RFC 8949), with limits. All errors are `ProtocolError`.
 
-Log entries outlive the process that wrote them, and a peer may send anything. So decoding takes
-nothing for granted: the text "5" is not the number 5, `True` is not 1, a string is not a sequence
-of characters, an unknown field is an error, and so are bytes after the value. All errors are
-`ProtocolError`.
+The types are those of `quorum` (see `catalog.rpc.converters`), and so are the rules by which two
+releases understand each other (see `quorum.objects.translation`).
 
-Requests are also validated (`loads(..., validate=True)`): they are new. Everything else was
-accepted before, perhaps by a version that allowed more: log entries, snapshots, answers. Refusing
-those now would give servers different states, see `catalog.rpc.unchecked`.
+Requests are validated (`loads(..., validate=True)`): they are new. Everything else was accepted
+before, perhaps by a version that allowed more: log entries, snapshots, answers. Refusing those now
+would give servers different states, see `catalog.rpc.unchecked`.
 
-Commands, and the members of a union of attrs classes, carry a tag. It is made from the name of the
-class; logs contain these tags, so a class that is renamed keeps its old one in `KIND`. A class with
-`ENCODE_ONCE = True` is embedded as bytes, which are cached: it is sent to many readers.
-
-Equal values have equal bytes: fields are in the order of the class, and mappings are sorted when a
-value is made (`limits.frozen_mapping`). A field that has its default is omitted, so a default must
-never change. Tests compare all tags and defaults with those of earlier releases.
+A class with `ENCODE_ONCE = True` is embedded as bytes, which are cached: it has many readers.
 """
 
 from __future__ import annotations
 
 import io
-import re
-from abc import abstractmethod
-from collections.abc import Callable, Mapping
-from collections.abc import Set as AbstractSet
-from datetime import datetime
-from decimal import Decimal
+from collections.abc import Callable
 from functools import cache, partial
-from types import MappingProxyType, NoneType, UnionType
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, overload
-from uuid import UUID
+from typing import Any, Final, TypeVar, overload
 
 import cbor2
-from attrs import define, field, has
-from cattrs import BaseConverter, ForbiddenExtraKeysError
-from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
+from attrs import define, field
+from cattrs import ForbiddenExtraKeysError
 
 from catalog.errors import ProtocolError
-from catalog.limits import EMPTY
+from catalog.rpc.converters import StrictConverter, is_ours, is_plain_class
 from catalog.rpc.unchecked import structure_hook
-from quorumkit.strict_cbor import STRICT
+from quorum.machine.local_errors import raise_if_local
+from quorum.objects.conversion import Form
+from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
+from quorum.objects.records import field_hints
+from quorum.objects.schema import Schema
+from quorum.objects.translation import read_answer, read_request
+from quorum.objects.tuples import TUPLE_DECODERS, loads_with_tuples
+from quorumkit.strict_cbor import options_for_values
 
 T = TypeVar("T")
 
@@ -55,7 +46,13 @@ NULL: Final = cbor2.dumps(None)
 """The result of most requests to an agent, such as heartbeats."""
 CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
 """Size of the encodings in one cache; the decoded values take about five times as much."""
-ONLY_TEXTS: Final = frozenset({str})
+SENDER: Final = "?"
+"""The key, among the fields of a request or a command, of the schema that its sender has."""
+_ADVICE: Final = "nothing was written: give what its annotation says, or correct the annotation"
+
+
+class Unencodable(ProtocolError, TypeError):
+    """A value would not arrive as it is. `quorum` raises `TypeError` for that, too."""
 
 
 class Format:
@@ -66,52 +63,94 @@ class Format:
     name = "value"
     """Describes the values in errors."""
 
-    @abstractmethod
     def unstructure(self, value: Any) -> Any:
         """Return a value as the types of CBOR."""
+        return value
 
-    @abstractmethod
-    def structure(self, plain: Any, *, validate: bool) -> Any:
+    def structure(self, plain: Any, *, validate: bool) -> Any:  # noqa: ARG002 - a default
         """Return the value for the result of `unstructure`; raise any error if it is invalid."""
+        return plain
+
+
+PLAIN: Final = Format()
+"""The format of values that are already converted."""
+
+
+@cache
+def form_of(kind: Any, validate: bool = False) -> Form:  # noqa: FBT001, FBT002 - a faster key
+    """Return the conversions of a type; raise `TypeError` if it is not supported."""
+    return Form(kind, _converter(validate=validate))
+
+
+@cache
+def schema_of(kind: Any) -> Schema:
+    """Return the schema of a type."""
+    return Schema.of_type(kind, _converter(validate=False))
 
 
 def unstructure(value: object, kind: Any = None) -> Any:
     """Return a value as the types of CBOR; see `dumps`."""
     if isinstance(kind, Format):
         return kind.unstructure(value)
-    kind = value.__class__ if kind is None else kind
-    return _unstructure_hook(kind)(value)
+    return form_of(value.__class__ if kind is None else kind).plain(value)
 
 
 def structure(plain: Any, kind: Any, *, validate: bool) -> Any:
     """Return the value for the result of `unstructure`; see `loads`."""
     if isinstance(kind, Format):
         return kind.structure(plain, validate=validate)
-    return _structure_hook(kind, validate)(plain, kind)
+    if plain.__class__ is dict and SENDER in plain and _is_foreign_record(kind):
+        sender = plain.pop(SENDER)
+        plain = read_request(plain, sender, schema_of(kind))
+    return form_of(kind, validate).typed(plain)
 
 
-def tag_of(kind: Any) -> str:
-    """Return the tag of a class: its `KIND`, or else `register-node` for `RegisterNode`."""
-    return _tag_of(kind)
+def structure_answer(plain: Any, kind: Any) -> Any:
+    """Like `structure`, but accept the additions of a newer release; see `read_answer`."""
+    if isinstance(kind, Format):
+        return kind.structure(plain, validate=False)
+    return read_answer(plain, form_of(kind).typed, partial(schema_of, kind))
 
 
-@cache
-def _tag_of(kind: Any) -> str:
-    words = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", kind.__name__).lower()
-    return tag if isinstance(tag := vars(kind).get("KIND"), str) else words
+def unstructure_request(request: object) -> Any:
+    """Return the fields of a request or a command, for a receiver that may have another release.
+
+    Raises:
+        Unencodable: it would not arrive unchanged.
+
+    """
+    kind = request.__class__
+    if is_ours(kind):
+        return form_of(kind).plain(request)
+    arrived(request, kind, kind.__name__)
+    return {**form_of(kind).plain(request), SENDER: schema_of(kind).encoded}
 
 
-def tagged(value: object) -> Any:
-    """Return the fields of a value, with its tag as "type", or as "@type" if that is taken."""
-    kind: Any = value.__class__
-    plain = _unstructure_hook(kind, embedding=False)(value)
-    plain["@type" if "type" in plain else "type"] = _tag_of(kind)
-    return plain
+class _RequestFormat(Format):
+    def unstructure(self, value: Any) -> Any:
+        return unstructure_request(value)
 
 
-def pop_tag(plain: Any) -> Any:
-    """Remove the tag from the result of `tagged`, and return it."""
-    return plain.pop("@type" if "@type" in plain else "type")
+REQUEST: Final = _RequestFormat()
+"""Encodes any request. Its receiver decodes it by its class."""
+
+
+def arrived(value: Any, kind: Any, name: str, *, compare: bool = True) -> Any:
+    """Return a value as its receiver gets it; raise `Unencodable` with its name if that differs."""
+    form = form_of(kind)
+    if form.is_plain(value):
+        return value
+    try:
+        copy = form.typed(loads_with_tuples(cbor2.dumps(form.plain(value))))
+    except Exception as error:
+        raise_if_local(error)
+        if type(value) is kind:  # name the field
+            for part in field_names(kind) or ():
+                arrived(getattr(value, part), field_hints(kind).get(part, Any), f"{name}.{part}")
+        raise Unencodable(f"cannot encode `{name}`: {error!s:.200}; {_ADVICE}") from error
+    if compare and (found := difference(value, copy, DEPTH_MAX)):
+        raise Unencodable(f"`{name}{found[0]:.80}` {found[1]}; {_ADVICE}")
+    return copy
 
 
 def dumps(
@@ -120,7 +159,7 @@ def dumps(
     """Return a value as bytes; equal values have equal bytes.
 
     Args:
-        value: frozen attrs classes, enums, tuples and mappings, in any combination.
+        value: of a type that docs/guides/types.md lists.
         kind: the type that the reader will ask for; needed for unions and containers only.
         bytes_max: the largest permitted size.
         canonical: sort the fields and the keys of mappings, which is slower.
@@ -133,10 +172,12 @@ def dumps(
         return NULL
     try:
         data = cbor2.dumps(unstructure(value, kind), canonical=canonical)
-    except (cbor2.CBORError, ValueError, AttributeError) as error:
+    except ProtocolError:
+        raise
+    except (cbor2.CBORError, ValueError, TypeError, AttributeError) as error:
         raise ProtocolError(
             f"cannot encode {_name(value.__class__)}: {error}. Each value must match its "
-            f'annotation, and be of a type that "Build your own registry" lists'
+            f"annotation, and be of a type that docs/guides/types.md lists"
         ) from error
     if len(data) > bytes_max:
         raise ProtocolError(
@@ -165,17 +206,28 @@ def loads(
         ProtocolError: `data` is not exactly one such value.
 
     """
+    return _loads(data, kind, partial(structure, validate=validate), bytes_max, strict=validate)
+
+
+def loads_answer(data: bytes, kind: Any) -> Any:
+    """Like `loads`, but accept the additions of a newer release; see `read_answer`."""
+    return _loads(data, kind, structure_answer, MESSAGE_BYTES_MAX, strict=False)
+
+
+def _loads(
+    data: bytes, kind: Any, read: Callable[[Any, Any], Any], bytes_max: int, *, strict: bool
+) -> Any:
     if len(data) > bytes_max:
         raise ProtocolError(f"{len(data)} bytes for {_name(kind)}; the limit is {bytes_max}")
     if kind is None and data == NULL:
         return None
     stream = io.BytesIO(data)
     try:
-        if validate:
-            plain = cbor2.load(stream, max_depth=REQUEST_DEPTH_MAX, **STRICT)
+        if strict:
+            plain = cbor2.load(stream, max_depth=REQUEST_DEPTH_MAX, **options_for_values(len(data)))
         else:
-            plain = cbor2.load(stream)
-        value = structure(plain, kind, validate=validate)
+            plain = cbor2.load(stream, semantic_decoders=TUPLE_DECODERS)
+        value = read(plain, kind)
     except ProtocolError:
         raise
     except ForbiddenExtraKeysError as error:
@@ -202,7 +254,7 @@ class Packed:
 
 def unpacked(value: Any) -> Any:
     """Return the value, decoded if it is `Packed`; raise `ProtocolError` as `loads` does."""
-    return loads(value.data, value.kind) if isinstance(value, Packed) else value
+    return loads_answer(value.data, value.kind) if isinstance(value, Packed) else value
 
 
 @define(unsafe_hash=True)
@@ -235,7 +287,7 @@ class Deferred:
     def decoded(self, kind: Any) -> Any:
         """Return the value, which has this type; raise `ProtocolError` as `loads` does."""
         if self.kind is not kind:
-            self.value, self.kind = loads(self.encoded(), kind), kind
+            self.value, self.kind = loads_answer(self.encoded(), kind), kind
         return self.value
 
     def __eq__(self, other: object) -> bool:
@@ -245,81 +297,12 @@ class Deferred:
         return hash(self.encoded())
 
 
+def _is_foreign_record(kind: Any) -> bool:
+    return field_names(kind) is not None and not is_ours(kind)
+
+
 def _name(kind: Any) -> str:
     return kind.name if isinstance(kind, Format) else getattr(kind, "__name__", "value")
-
-
-def _exactly(kind: type) -> Callable[[object, Any], Any]:
-    """Return a hook that accepts values of this type only, and never converts."""
-
-    def hook(value: object, _: Any) -> Any:
-        if value.__class__ is not kind:
-            raise TypeError(f"expected {kind.__name__}, not {value!r:.100}")
-        return value
-
-    return hook
-
-
-def _tuple_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], Any]:
-    """Return a hook for `tuple[X, ...]` and `tuple[X, Y]` that accepts arrays only."""
-    arguments = get_args(kind)
-    if arguments[-1:] != (...,):
-
-        def structure_fixed(value: object, _: Any) -> Any:
-            if not isinstance(value, list) or len(value) != len(arguments):
-                raise TypeError(f"expected an array of {len(arguments)}, not {value!r:.100}")
-            return tuple(map(converter.structure, value, arguments))
-
-        return structure_fixed
-    element = arguments[0]
-    element_hook = cache(partial(converter.get_structure_hook, element))  # it may refer to `kind`
-
-    def hook(value: object, _: Any) -> Any:
-        if not isinstance(value, list):
-            raise TypeError(f"expected an array, not {value!r:.100}")
-        convert = element_hook()
-        return tuple([one if one.__class__ is element else convert(one, element) for one in value])
-
-    return hook
-
-
-def _mapping_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], Any]:
-    """Return a hook for `Mapping[str, X]` that accepts maps only, and makes them read-only."""
-    element = get_args(kind)[1]
-
-    def hook(value: object, _: Any) -> Any:
-        if not isinstance(value, dict) or not ONLY_TEXTS.issuperset(map(type, value)):
-            raise TypeError(f"expected a map with texts for keys, not {value!r:.100}")
-        if not value:
-            return EMPTY
-        if element is str and ONLY_TEXTS.issuperset(map(type, value.values())):
-            return MappingProxyType(dict(value))
-        convert = converter.get_structure_hook(element)
-        return MappingProxyType({key: convert(one, element) for key, one in value.items()})
-
-    return hook
-
-
-def _plain_mapping(kind: Any, converter: BaseConverter) -> Callable[[Any], Any]:
-    """Return a hook that makes dicts of `Mapping[str, X]`."""
-    element = get_args(kind)[1]
-    if element is str:
-        return dict
-    return lambda value: {key: converter.unstructure(one) for key, one in value.items()}
-
-
-def _plain_set(kind: Any, converter: BaseConverter) -> Callable[[Any], Any]:
-    """Return a hook that sorts a set, whose own order differs between processes."""
-    (element,) = get_args(kind) or (None,)
-    return lambda value: sorted(
-        (converter.unstructure(one, element) for one in value), key=cbor2.dumps
-    )
-
-
-def _timestamp(value: datetime) -> float:
-    if value.utcoffset() is None:  # each server would take its own time zone
-        raise ValueError(f"the time {value} has no time zone, such as `datetime.UTC`")
-    return value.timestamp()
 
 
 def _structure_encoded(value: object, _: Any) -> Encoded:
@@ -374,105 +357,40 @@ def _encode_once(kind: Any, converter: Any) -> Callable[[Any], Any]:
     return encoded
 
 
-def _decode_once(kind: Any, converter: BaseConverter) -> Callable[[Any, Any], Any]:
+def _decode_once(kind: Any, converter: Any, *, validate: bool) -> Callable[[Any, Any], Any]:
     """Return a hook that reads the result of `_encode_once`, and caches the values."""
-    inline = structure_hook(kind, converter)
+    inline = (
+        converter.gen_structure_attrs_fromdict(kind)
+        if validate
+        else structure_hook(kind, converter)
+    )
     values = Cache()
 
     def decoded(data: Any, _: Any) -> Any:
         if data.__class__ is not bytes:
             return inline(data, kind)
         if (value := values.get(data)) is None:
-            value = loads(data, kind)
+            value = loads(data, kind, validate=True) if validate else loads_answer(data, kind)
             values.add(data, value, len(data))
         return value
 
     return decoded
 
 
-def _union_hook(union: Any, converter: BaseConverter) -> Callable[[Any, Any], Any]:
-    """Return a hook for a tagged union; cattrs' own would compile the hooks of all members."""
-    kinds = {tag_of(kind): kind for kind in get_args(union) if kind is not NoneType}
-    optional = NoneType in get_args(union)
-    member_hook = cache(converter.get_structure_hook)
-
-    def structure_member(plain: Any, _: Any) -> Any:
-        if plain is None and optional:
-            return None
-        kind = kinds[pop_tag(plain)]
-        return member_hook(kind)(plain, kind)
-
-    return structure_member
-
-
-def _tagged_or_none(value: object) -> Any:
-    return None if value is None else tagged(value)
-
-
-def _is_tagged_union(kind: Any) -> bool:
-    members = [one for one in get_args(kind) if one is not NoneType]
-    is_union = get_origin(kind) in (Union, UnionType)
-    return is_union and len(members) > 1 and all(map(_is_plain_class, members))
-
-
 def _is_encoded_once(kind: Any) -> bool:
     """Return true for a marked class, but not for its subclasses."""
-    return _is_plain_class(kind) and bool(vars(kind).get("ENCODE_ONCE"))
-
-
-def _is_set(kind: Any) -> bool:
-    return (get_origin(kind) or kind) in (set, frozenset, AbstractSet)
-
-
-def _is_tuple(kind: Any) -> bool:
-    return get_origin(kind) is tuple
-
-
-def _is_mapping(kind: Any) -> bool:
-    return get_origin(kind) is Mapping and get_args(kind)[0] is str
-
-
-def _is_plain_class(kind: Any) -> bool:
-    return isinstance(kind, type) and get_origin(kind) is None and has(kind)
+    return is_plain_class(kind) and bool(vars(kind).get("ENCODE_ONCE"))
 
 
 @cache
-def _structure_hook(kind: Any, validate: bool) -> Callable[[Any, Any], Any]:  # noqa: FBT001 - a faster key
-    return _converter(validate=validate).get_structure_hook(kind)
-
-
-@cache
-def _unstructure_hook(kind: Any, *, embedding: bool = True) -> Callable[[Any], Any]:
-    return _converter(validate=False, embedding=embedding).get_unstructure_hook(kind)
-
-
-@cache
-def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
-    # Detailed validation doubles the cost of each entry, and its details are not shown.
-    converter = make_converter(
-        detailed_validation=False, forbid_extra_keys=True, omit_if_default=True
-    )
-    if not validate:
-        converter.register_structure_hook_factory(_is_plain_class, structure_hook)
-    for plain in (int, float, str, bytes, bool):
-        converter.register_structure_hook(plain, _exactly(plain))
-    # Python accepts an int in place of a float, and decoding does not.
-    converter.register_unstructure_hook(float, lambda one: float(one) if type(one) is int else one)
-    converter.register_unstructure_hook(datetime, _timestamp)
-    for textual in (UUID, Decimal):
-        converter.register_unstructure_hook(textual, str)
-        converter.register_structure_hook(textual, lambda text, kind: kind(text))
-    converter.register_unstructure_hook_factory(_is_set, _plain_set)
+def _converter(*, validate: bool) -> StrictConverter:
+    converter = StrictConverter(validate=validate)
     converter.register_structure_hook(Encoded, _structure_encoded)
     converter.register_unstructure_hook(Encoded, lambda value: value.data)
     converter.register_structure_hook(Deferred, _deferred_hook())
     converter.register_unstructure_hook(Deferred, Deferred.encoded)
-    converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
-    converter.register_structure_hook_factory(_is_mapping, _mapping_hook)
-    converter.register_unstructure_hook_factory(_is_mapping, _plain_mapping)
-    converter.register_structure_hook_factory(_is_tagged_union, _union_hook)
-    converter.register_unstructure_hook_func(_is_tagged_union, _tagged_or_none)
-    if embedding:
-        converter.register_structure_hook_factory(_is_encoded_once, _decode_once)
-        converter.register_unstructure_hook_factory(_is_encoded_once, _encode_once)
+    converter.register_structure_hook_factory(
+        _is_encoded_once, lambda kind: _decode_once(kind, converter, validate=validate)
+    )
+    converter.register_unstructure_hook_factory(_is_encoded_once, _encode_once)
     return converter

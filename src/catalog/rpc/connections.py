@@ -22,7 +22,7 @@ from attrs import define, evolve, field
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
 from catalog.rpc.channel import FAULTS, Channel
-from catalog.rpc.codec import Packed, dumps, unpacked
+from catalog.rpc.codec import REQUEST, Packed, dumps, unpacked
 from catalog.rpc.errors import ConnectionLost, Unreachable, raised
 from catalog.rpc.frames import (
     ANSWER_BYTES_MAX,
@@ -315,7 +315,7 @@ class SocketConnections(Connections):
         self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
     ) -> Packed:
         """See `Connections.fetch`."""
-        body = dumps(request, bytes_max=CALL_BYTES_MAX - 1024)
+        body = dumps(request, REQUEST, bytes_max=CALL_BYTES_MAX - 1024)
         connection = await self._connect(address)
         return await connection.call(request, body, no_forward=no_forward, timeout=timeout)
 

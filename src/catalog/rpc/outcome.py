@@ -26,7 +26,7 @@ class Refusal(enum.StrEnum):
     TOO_LARGE = "too large"
     """A transaction would return more than one response can hold."""
     TOO_NEW = "too new"
-    """The command belongs to a version of its feature that not all servers support yet."""
+    """The command uses something of a release that not all servers run yet."""
     MALFORMED = "malformed"
     """A snapshot cannot be restored."""
     FAILED = "failed"

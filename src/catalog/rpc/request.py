@@ -28,6 +28,7 @@ from attrs import field, frozen
 from catalog.errors import PermissionDenied
 from catalog.limits import check_optional_name
 from catalog.rpc.needs import UNRESTRICTED, WRITE_FEATURE, Caller, Need, Needs
+from quorum.objects.object_graph import LOCAL
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -87,7 +88,9 @@ class Request(Generic[T_co]):
     forwarded_for: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
     """For the audit log: each agent that has one appends its caller's address, after a space."""
 
-    caller: Caller = field(default=UNRESTRICTED, init=False, eq=False, repr=False)
+    caller: Caller = field(
+        default=UNRESTRICTED, init=False, eq=False, repr=False, metadata={LOCAL: True}
+    )
     """The permissions of the sender, for handlers that filter before they count or cut a result.
     It is never encoded: access control sets it where the request is executed."""
 

@@ -7,14 +7,16 @@ strict its validators are. So whatever reads or changes accepted values uses thi
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from copy import copy as copy_of
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_origin
 
 import attrs
 from cattrs import BaseConverter
 
 from catalog.limits import EMPTY
+from quorum.objects.object_graph import LOCAL, field_names
 
 T = TypeVar("T")
 
@@ -25,22 +27,33 @@ _new = object.__new__
 def evolve_unchecked(original: T, /, **changes: object) -> T:
     """Return a copy of a frozen value with some fields changed, as `attrs.evolve` does."""
     kind: Any = original.__class__
+    names = _names(kind)
+    if names is None:
+        return _evolve_other(original, changes)
     copy: T = _new(kind)
     assign = _setter_of(copy)
-    for name in _names(kind):
+    for name in names:
         assign(name, changes[name] if name in changes else getattr(original, name))
     return copy
 
 
 @cache
-def _names(kind: Any) -> tuple[str, ...]:
-    return tuple(field.name for field in attrs.fields(kind))
+def _names(kind: Any) -> tuple[str, ...] | None:
+    return tuple(field.name for field in attrs.fields(kind)) if attrs.has(kind) else None
+
+
+def _evolve_other(original: T, changes: Mapping[str, object]) -> T:
+    """Do the same for a dataclass or a pydantic model."""
+    changed = copy_of(original)
+    for name in changes.keys() & (field_names(original.__class__) or ()):
+        _setter_of(changed)(name, changes[name])
+    return changed
 
 
 def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any], Any]:
     """Return a cattrs hook that reads values of an attrs class from maps.
 
-    A field that is missing gets its default: encodings omit it then, and later versions can add
+    A field that is missing gets its default, so that later releases can add
     fields. An unknown field is an error: skipping it would give replicas of two versions different
     states.
     """
@@ -51,8 +64,11 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
     def structure(data: Any, _: Any) -> Any:
         if not hooks:  # not earlier: a class may refer to itself
             for field in attrs.fields(attrs.resolve_types(kind)):
-                if field.init:  # the others are not encoded
-                    hooks[field.name] = converter.get_structure_hook(field.type), field.type
+                if LOCAL not in field.metadata:
+                    hooks[field.name] = (
+                        converter.get_structure_hook(type_ := field.type or Any),
+                        type_,
+                    )
                 defaults.append((field.name, *_default_of(field)))
         value: Any = _new(kind)
         assign = _setter_of(value)
@@ -83,8 +99,9 @@ def _default_of(field: attrs.Attribute[Any]) -> tuple[Any, Callable[[Any], Any] 
 
         return None, refuse
     factory = getattr(default, "factory", None)  # of an `attrs.Factory`
-    if factory is dict:
+    if factory is dict and get_origin(field.type) is Mapping:
         return EMPTY, None
-    if factory is None or default.takes_self:
-        return default, factory
-    return None, lambda _: factory()
+    convert = field.converter if callable(field.converter) else lambda value: value
+    if factory is None:
+        return convert(default), None
+    return None, lambda value: convert(factory(value) if default.takes_self else factory())

@@ -10,7 +10,9 @@ must not exist, or `None` to skip the comparison. See `check_cas`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
+from functools import cache
 from types import NoneType
 from typing import Any, ClassVar, Generic, TypeVar, get_args, get_origin
 
@@ -25,20 +27,17 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Command(Generic[T_co]):
-    """The base class of commands: frozen attrs classes with an `apply` method.
+    """The base class of commands: attrs classes, dataclasses or models with an `apply` method.
 
     `T_co` is the type of the result. The name of the class identifies the command in the log; a
     class that is renamed keeps its old tag, such as "put-key", in the class attribute `KIND`.
-    A field with its default value is not encoded, so a default must never change.
+    Its fields and its result take the types of `quorum.command`.
     """
 
     __slots__ = ()
 
     RESULT: ClassVar[Any] = Any
     """The type of the result, for decoding."""
-    since: ClassVar[int] = 1
-    """The version of its feature that added the command. A later field of a command, or of a class
-    in it, is marked by `attrs.field(default=..., metadata={"since": 2})`."""
     reads_only: ClassVar[bool] = False
     """True if the command changes nothing. Outside a transaction that does, it needs no entry."""
     internal: ClassVar[bool] = False
@@ -69,6 +68,13 @@ class Command(Generic[T_co]):
     def result_bytes(self, result: Any) -> int:  # noqa: ARG002
         """Return the size of a result that can be large; see `RESULT_BYTES_MAX`."""
         return 0
+
+
+@cache
+def tag_of(kind: Any) -> str:
+    """Return the tag of a command: its `KIND`, or else `register-node` for `RegisterNode`."""
+    words = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", kind.__name__).lower()
+    return tag if isinstance(tag := vars(kind).get("KIND"), str) else words
 
 
 class Refuse(Exception):

@@ -24,6 +24,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import RowChange
 from catalog.store.topics import Group, Topic
 from catalog.store.watchers import Callback, Watchers
+from quorum.objects.schema_in_force import SchemaInForce, Schemas
 
 Row = TypeVar("Row")
 K = TypeVar("K", bound=Hashable)
@@ -55,6 +56,10 @@ class Store(ABC):
         """The highest version of each replicated feature that this server supports."""
         self.versions: Mapping[str, int] = {}
         """The version in force of each feature."""
+        self.schemas: Schemas = {}
+        """The schemas of this release: of its commands, and of the snapshots of its tables."""
+        self.in_force: SchemaInForce | None = None
+        """The schemas that the cluster has recorded; `None` before its first command."""
         self.applied = 0
         """The index of the entry that is being applied, or else of the last one."""
         self.term = 0
@@ -142,8 +147,8 @@ class Store(ABC):
     # For the kernel's own commands.
 
     @abstractmethod
-    def raise_versions(self, versions: Mapping[str, int]) -> None:
-        """Put these versions in force; raise `MachineTooOld` if this server lacks one of them."""
+    def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
+        """Put a release in force; raise `MachineTooOld` if this server cannot keep to it."""
 
     @abstractmethod
     def replace_all(self, restored: Contents, clock: int) -> None:

@@ -14,6 +14,7 @@ from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
+from quorum.objects.schema_in_force import SchemaInForce, release_of
 
 WINDOW_MAX: Final = 1024  # part of the replicated behaviour: it must not change
 """The number of commands that one agent or client may have under way; further ones wait."""
@@ -25,9 +26,11 @@ def machine_of(db: ReplicatedStore) -> StateMachine:
     return Sessions(StoreMachine(db), window_max=WINDOW_MAX, result_bytes_max=result_bytes_max)
 
 
-def _encoded(command: Command[Any], outcome: Applied) -> bytes | WithoutResult:
+def _encoded(
+    command: Command[Any], in_force: SchemaInForce | None, outcome: Applied
+) -> bytes | WithoutResult:
     try:
-        return dumps(outcome, AppliedFormat(command))
+        return dumps(outcome, AppliedFormat(command, in_force))
     except Exception as error:  # noqa: BLE001 - the classes of a result are the user's code
         raise_if_local(error)
         why = str(error).partition("; nothing")[0]
@@ -46,17 +49,22 @@ class StoreMachine(StateMachine):
 
     confidential = True
     """Commands contain secrets, so `quorum` must not show them in the server's log."""
-    digest_format = HEADER
-    """Servers compare their states also during a rolling upgrade, unless this has changed."""
 
     def __init__(self, db: ReplicatedStore) -> None:
         self._db = db
+        self.release = release_of(db.schemas, sorted(db.supported.items()))
+
+    @property
+    def digest_format(self) -> bytes:
+        """Servers of two releases compare their states, unless one lacks recorded fields."""
+        in_force = self._db.in_force
+        return HEADER + (b"%d" % self.release if in_force and in_force.has_unknown_fields else b"")
 
     def apply(self, entries: Entries) -> Sequence[bytes | WithoutResult]:
         """Apply entries, and return their outcomes in the encoding in which sessions keep them."""
         outcomes = self._db.apply(entries)
         pairs = zip(self._db.last_commands, outcomes, strict=True)
-        return [Context().run(_encoded, command, outcome) for command, outcome in pairs]
+        return [Context().run(_encoded, *entry, outcome) for entry, outcome in pairs]
 
     def snapshot(self) -> Iterator[bytes]:
         """See `ReplicatedStore.snapshot`."""

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from math import inf
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
@@ -26,10 +26,19 @@ from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.query import Query, Reply
 from catalog.store.store import Found, ReplicatedStore
-from catalog.store.versions import RaiseVersions, describe, higher
-from catalog.store.write import OPEN_SESSION, AppliedFormat, Opened, Write, encode, outcome_of
+from catalog.store.versions import RaiseVersions, describe, packed
+from catalog.store.write import (
+    OPEN_SESSION,
+    AppliedFormat,
+    Opened,
+    TooNew,
+    Write,
+    encode,
+    outcome_of,
+)
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
 from quorum.machine.session_requests import SECRET_IDS, open_request
+from quorum.trio.releases import may_put_in_force
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -37,9 +46,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("catalog")
 
 T = TypeVar("T")
-
-CommonVersions: TypeAlias = Callable[[Iterable[str]], Mapping[str, int]]
-"""Returns the highest version of each feature that all these servers are known to support."""
 
 CONFIRM_SECONDS: Final = 1.0
 """Interval of the barriers that keep `age` low."""
@@ -52,12 +58,9 @@ GROUP_SECONDS_MAX: Final = 0.01
 class Replica:
     """One server's copy of the store."""
 
-    def __init__(
-        self, server: Server, store: ReplicatedStore, epoch: str, common_versions: CommonVersions
-    ) -> None:
+    def __init__(self, server: Server, store: ReplicatedStore, epoch: str) -> None:
         self.server = server
         self.store = store
-        self._common_versions = common_versions
         self._raising = trio.Lock()
         self.epoch = epoch
         self._confirmed = -inf
@@ -136,47 +139,49 @@ class Replica:
         """Append an entry, if all servers can apply it: any other would stop them."""
         store = self.store
         command = store.schema.decode(payload)
-        if (not store.recorded_versions or store.lacks_versions(command)) and (
-            missing := await self._still_lacking(command)
-        ):
-            text = (
-                f"the command needs {describe(missing)}, which not all servers support yet; "
-                f"nothing changed: upgrade or remove the other servers, then send it again"
-            )
-            return Applied(store.applied, Refusal.TOO_NEW, text)
+        try:
+            entry = await self._entry_of(command, payload)
+        except TooNew as error:
+            if not self.server.is_leader:
+                raise NotLeader(self.server.leader) from None
+            return Applied(store.applied, Refusal.TOO_NEW, str(error))
         if envelope == OPEN_SESSION:
             # With access control, nobody may guess the session of another sender.
             opened = await self.server.propose(open_request(session=secrets.choice(SECRET_IDS)))
             return Opened(0, session=tuple(opened))
-        store.decoded[payload] = command
+        store.decoded[entry] = command
         try:
-            data = await self.server.propose(envelope + payload)
+            data = await self.server.propose(envelope + entry)
         finally:
-            store.decoded.pop(payload, None)
+            store.decoded.pop(entry, None)
         return outcome_of(Packed(data, AppliedFormat(command)))
 
-    async def _still_lacking(self, command: Command[Any]) -> dict[str, int]:
-        """Raise the versions if possible; return those that a command lacks even then."""
-        await self.raise_versions()
-        if self.store.lacks_versions(command):
-            if not self.server.is_leader:
-                raise NotLeader(self.server.leader)
-            await self.barrier()  # a new leader may not have applied the latest versions yet
-        return self.store.lacks_versions(command)
+    async def _entry_of(self, command: Command[Any], payload: bytes) -> bytes:
+        """Return `ReplicatedStore.entry_of`, if need be after putting this release in force."""
+        with suppress(TooNew):
+            return self.store.entry_of(command, payload)
+        await self.put_in_force()
+        await self.barrier()  # a new leader may not have applied the latest release yet
+        return self.store.entry_of(command, payload)
 
-    async def raise_versions(self) -> None:
-        """If this server leads, put in force the versions that all servers support."""
+    async def put_in_force(self) -> None:
+        """If this server leads, and all servers run its release, record that in the log."""
+        store = self.store
         async with self._raising:
-            if self.server.is_leader and self._higher_versions():
-                await self.barrier()  # now the replica and the configuration are current
-                if raised := self._higher_versions():
-                    await self.server.propose(encode(RaiseVersions(raised)))
-                    log.info("the cluster now uses %s", describe(raised))
+            if not self._is_due():
+                return
+            await self.barrier()  # now the replica and the configuration are current
+            if self._is_due():
+                # Founders of different releases begin at version 1, with the leader's schemas.
+                is_agreed = may_put_in_force(self.server, founding=True)
+                versions = store.supported if is_agreed else store.versions
+                await self.server.propose(encode(RaiseVersions(versions, packed(store.schemas))))
+                log.info("the cluster now uses this release, with %s", describe(store.versions))
 
-    def _higher_versions(self) -> dict[str, int]:
-        members = self.server.statistics().members
-        common = self._common_versions(members.everyone)
-        return higher(common, self.store.recorded_versions)
+    def _is_due(self) -> bool:
+        if self.store.in_force is None:
+            return self.server.is_leader
+        return not self.store.is_in_force and may_put_in_force(self.server, founding=False)
 
     async def _prepare(self, consistency: Consistency, max_stale: float | None = None) -> float:
         """Wait until the replica is current enough for a read; return its maximum age."""

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 from functools import cache
 from inspect import iscoroutinefunction
 from typing import Any, Final, Protocol, get_args, get_origin
 
-import attrs
-
 from catalog.errors import ConfigError
-from catalog.rpc.codec import loads, tag_of
+from catalog.rpc.codec import arrived, form_of, loads
+from catalog.rpc.converters import is_ours
 from catalog.rpc.request import Request
-from catalog.store.command import Command
+from catalog.store.command import Command, tag_of
 from catalog.store.content import BaseTable
+from catalog.store.immutable import check_immutable
 from catalog.store.leases import ExpireRow
 from catalog.store.query import Query, Reply
 from catalog.store.restore import PENDING_RESTORE, AppendChunk
+from catalog.store.table import Table
 from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import COMPOUNDS, CommandFormat
+from quorum.objects.object_graph import field_names
+from quorum.objects.pydantic_models import is_model
+from quorum.objects.schema_in_force import SchemaInForce
 
 RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
 """The attributes of `Command`, which a field of the same name would hide."""
@@ -68,6 +73,8 @@ class Schema:
         """The name of the feature of each table, command and query; the kernel's have none."""
         for feature in features:
             for table in feature.tables:
+                if isinstance(table, Table):
+                    check_immutable(table.row, table.name)  # now all annotations can be resolved
                 _add(self.tables, "table", table.name, table)
             for kind in feature.commands:
                 _check_command(kind)
@@ -85,38 +92,30 @@ class Schema:
             map(type, parts_of(command))
         )
 
-    def decode(self, payload: bytes, *, validate: bool = False) -> Command[Any]:
-        """Return the command in a log entry or a request; see `loads`."""
-        command: Command[Any] = loads(payload, self._format, validate=validate)
+    def decode(
+        self, payload: bytes, *, validate: bool = False, in_force: SchemaInForce | None = None
+    ) -> Command[Any]:
+        """Return the command in a request, or in a log entry in these schemas; see `loads`."""
+        kind = self._format
+        if in_force is not None and not in_force.is_own:
+            kind = CommandFormat(self.commands, in_force=in_force)
+        command: Command[Any] = loads(payload, kind, validate=validate)
         return command
 
 
-def check_result(source: object, value: object) -> None:
-    """Raise `TypeError` if a command or a query has returned another class than it declares.
+def check_result(source: Command[Any] | Query[Any], value: object) -> None:
+    """Raise `TypeError` unless the result of a command or a query would arrive unchanged.
 
-    Otherwise a command would take effect, and its sender would only learn of an encoding error.
+    Otherwise a command would take effect, and its sender would get something else, or an error.
     """
-    kind: type = type(source)
-    if not isinstance(value, _result_classes(kind)):
-        raise TypeError(
-            f"{type(source).__name__} returned a value of the class {type(value).__name__}: "
-            f"correct that, or the type in the brackets of its base class"
-        )
+    kind = type(source)
+    if not is_ours(kind):
+        arrived(value, _result_type(kind), f"{kind.__name__}.result")
 
 
 @cache
-def _result_classes(kind: Any) -> tuple[type, ...]:
-    """Return the classes that the outermost type of a result permits."""
-    result = kind.RESULT
-    if get_origin(result) is Reply:
-        (result,) = get_args(result)
-    result = get_origin(result) or result
-    if result in (tuple, list):
-        return tuple, list
-    if result is float:
-        return float, int
-    is_exact = result in (int, str, bytes, bool) or (isinstance(result, type) and attrs.has(result))
-    return (result,) if is_exact else (object,)
+def _result_type(kind: Any) -> Any:
+    return get_args(kind.RESULT)[0] if get_origin(kind.RESULT) is Reply else kind.RESULT
 
 
 def _add(declared: dict[str, Any], what: str, name: str, new: object) -> None:
@@ -141,11 +140,25 @@ def _check_query(kind: Any) -> None:
         raise ConfigError(
             f"{kind!r} is not a query: derive it from catalog.Query, and add @attrs.frozen"
         )
+    if dataclasses.is_dataclass(kind) or is_model(kind):
+        raise ConfigError(
+            f"the query {kind.__name__} needs @attrs.frozen, to inherit the options of all "
+            f"queries. Its fields and its result may be dataclasses or models"
+        )
     _check_synchronous(kind.run)
+    _check_types(kind)
+
+
+def _check_types(kind: Any) -> None:
+    try:
+        if not is_ours(kind):
+            form_of(kind), form_of(_result_type(kind))
+    except TypeError as error:
+        raise ConfigError(f"{kind.__name__} cannot be sent: {error}") from None
 
 
 def _check_command(kind: Any) -> None:
-    if not (isinstance(kind, type) and attrs.has(kind) and issubclass(kind, Command)):
+    if not (isinstance(kind, type) and issubclass(kind, Command) and field_names(kind) is not None):
         raise ConfigError(
             f"{kind!r} is not a command: derive it from catalog.Command, and add @attrs.frozen"
         )
@@ -154,8 +167,9 @@ def _check_command(kind: Any) -> None:
     _check_synchronous(kind.apply)
     if tag_of(kind) in COMPOUNDS:
         raise ConfigError(f"every registry has a command {kind.__name__}: rename yours")
-    if hidden := sorted(RESERVED_FIELDS & attrs.fields_dict(kind).keys()):
+    if hidden := sorted(RESERVED_FIELDS.intersection(field_names(kind) or ())):
         raise ConfigError(
             f"{kind.__name__}.{hidden[0]} is a field, but all commands have an attribute of this "
             f"name: rename the field, or annotate it with ClassVar if you meant that attribute"
         )
+    _check_types(kind)

@@ -9,15 +9,20 @@ their writes. The logs of changes are left out: subscribers start again after a 
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import nullcontext, suppress
 from typing import Any, Final, Generic, TypeVar
 
-from attrs import frozen
+from attrs import evolve, field, frozen
 
 from catalog.errors import ProtocolError
-from catalog.rpc.codec import dumps, loads
+from catalog.rpc.codec import PLAIN, dumps, loads, unstructure
 from catalog.store.content import Content, Contents, Store
-from catalog.store.versions import describe, higher
+from catalog.store.versions import describe, higher, in_force_of
+from quorum.errors import MachineTooOld
+from quorum.objects.pydantic_models import values_only
+from quorum.objects.schema_in_force import SchemaInForce, stored_key
+from quorum.objects.translation import Untranslatable
 from quorumkit.versions import check_header
 
 T = TypeVar("T")
@@ -43,6 +48,8 @@ class Summary:
     versions: Mapping[str, int]
     """The recorded versions of the features."""
     clock_lead: int = 0
+    schemas: bytes = field(default=b"", repr=False)
+    """The recorded schemas, in which the tables are written."""
 
 
 @frozen
@@ -53,8 +60,25 @@ class Image:
     contents: Contents
 
 
+def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
+    """Return the types of the items of these tables, by the keys of their schemas."""
+    kinds = {}
+    for one in contents:
+        head, part = _keys_of(one)
+        kinds |= {head: one.head_type, part: one.part_type}
+    return kinds
+
+
+def _keys_of(content: Content[Any]) -> tuple[str, str]:
+    return stored_key(f"{content.table.name} (head)"), stored_key(content.table.name)
+
+
 def snapshot_chunks(
-    summary: Summary, contents: Iterable[Content[Any]], *, compared: bool = False
+    summary: Summary,
+    in_force: SchemaInForce | None,
+    contents: Iterable[Content[Any]],
+    *,
+    compared: bool = False,
 ) -> Iterator[bytes]:
     """Return a snapshot in chunks, which are encoded when they are read, in any thread.
 
@@ -63,17 +87,24 @@ def snapshot_chunks(
     changed = sorted((one for one in contents if one.index), key=lambda one: one.table.name)
     taken = [(one, one.index, *(one.compared() if compared else one.snapshot())) for one in changed]
 
-    def item(value: object, kind: Any) -> bytes:
-        data = dumps(value, kind, bytes_max=ITEM_BYTES_MAX, canonical=compared)
+    def item(value: object, kind: Any, key: str = "") -> bytes:
+        with values_only() if compared else nullcontext():
+            plain = None if value is None else unstructure(value, kind)
+        if in_force is not None and key in in_force and not in_force.is_own:
+            # A value that the recorded schema lacks is kept; only this release can read it.
+            with suppress(Untranslatable):
+                plain = in_force.project(key, plain) if compared else in_force.write(key, plain)
+        data = dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX, canonical=compared)
         return len(data).to_bytes(LENGTH_BYTES, "big") + data
 
     def chunks() -> Iterator[bytes]:
-        yield HEADER + item(summary, Summary)
+        yield HEADER + item(evolve(summary, schemas=b"") if compared else summary, Summary)
         for content, index, head, parts in taken:
+            head_key, part_key = _keys_of(content)
             yield item((content.table.name, index), tuple[str, int])
-            yield item(head, content.head_type)
+            yield item(head, content.head_type, head_key)
             for part in parts:
-                yield item(part, content.part_type)
+                yield item(part, content.part_type, part_key)
             yield END
         yield END
 
@@ -133,7 +164,8 @@ def image_reader(db: Store, versions: Mapping[str, int], skipped: str = "") -> I
     Args:
         db: the store for which the tables are made.
         versions: the highest versions of features that the snapshot may have.
-        skipped: the name of a table whose content is ignored.
+        skipped: for the restore of a backup, the name of a table whose content is ignored. A backup
+            must fit the schemas in force, so that all servers accept it or none.
 
     """
     return ItemReader(_read_image(db, versions, skipped))
@@ -149,6 +181,7 @@ def _read_image(
             f"the snapshot needs {describe(missing)}; nothing was restored: start this "
             f"server, and all others, with a release that has it"
         )
+    read = _reader(db, summary, is_backup=bool(skipped))
     contents = {table: table.create(db, table) for table in db.tables.values()}
     while item := (yield):
         name, index = _value(item, tuple[str, int])
@@ -163,11 +196,42 @@ def _read_image(
             continue
         content = contents[db.tables[name]]
         content.index = index
-        content.restore_head(_value((yield), content.head_type))
+        head_key, part_key = _keys_of(content)
+        content.restore_head(read((yield), content.head_type, head_key))
         while item := (yield):
-            content.restore_part(_value(item, content.part_type))
+            content.restore_part(read(item, content.part_type, part_key))
         content.restore_end(summary.applied)
     return Image(summary, contents)
+
+
+def _reader(db: Store, summary: Summary, *, is_backup: bool) -> Callable[[bytes, Any, str], Any]:
+    """Return a function that reads an item of a snapshot, by its type and the key of its schema."""
+    cluster = db.in_force if is_backup else None
+    try:
+        written = in_force_of(summary.schemas, cluster.recorded if cluster else db.schemas)
+        if written is not None:
+            written.check(replays=not is_backup)
+    except MachineTooOld as error:
+        raise UnsupportedSnapshot(str(error)) from None
+    except Exception as error:
+        raise ProtocolError("the schemas in the snapshot are damaged") from error
+    steps = [one for one in (written, cluster) if one is not None and not one.is_own]
+
+    def read(item: bytes, kind: Any, key: str) -> Any:
+        if steps:
+            plain = _value(item, PLAIN)
+            try:
+                for step in steps:
+                    plain = step.read(key, plain)
+            except Untranslatable as error:
+                raise UnsupportedSnapshot(
+                    f"the snapshot has {error} in the table {key[1:]!r}, which needs a newer "
+                    f"release on this server and all others; nothing was restored"
+                ) from None
+            item = dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX)
+        return _value(item, kind)
+
+    return read
 
 
 def parts_by_table(snapshot: bytes) -> dict[str, list[Any]]:

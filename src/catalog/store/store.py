@@ -19,19 +19,22 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.errors import ProtocolError
-from catalog.rpc.codec import Encoded
+from catalog.rpc.codec import COMMAND_BYTES_MAX, Encoded, dumps, schema_of
+from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
 from catalog.store.query import Query
 from catalog.store.restore import PENDING_RESTORE
 from catalog.store.schema import Declarations, Schema, check_result
-from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks
+from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks, types_of
 from catalog.store.topics import Topic
 from catalog.store.transactions import Compound, parts_of
-from catalog.store.versions import describe, higher, since_of_fields
+from catalog.store.versions import describe, higher, in_force_of
+from catalog.store.write import CommandFormat, TooNew
 from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.schema_in_force import SchemaInForce, release_of, result_key
 
 if TYPE_CHECKING:
     from quorum.core.messages import Entries
@@ -62,11 +65,16 @@ class ReplicatedStore(Store):
         super().__init__(schema.tables, schema.supported, schema.owners)
         self.decoded: dict[bytes, Command[Any]] = {}
         """The commands that this server proposes now, by payload; it has decoded them already."""
-        self.last_commands: list[Command[Any]] = []
-        """The commands of the last call of `apply`."""
+        self.last_commands: list[tuple[Command[Any], SchemaInForce | None]] = []
+        """The commands of the last call of `apply`, each with the schemas that were in force."""
         self._changed: dict[Topic, None] = {}
         self._set_contents({table: table.create(self, table) for table in self.tables.values()})
+        results = {result_key(tag): kind.RESULT for tag, kind in schema.commands.items()}
+        kinds = {**schema.commands, **results, **types_of(self._contents.values())}
+        self.schemas = {key: schema_of(kinds[key]) for key in sorted(kinds)}
+        self._release = release_of(self.schemas)
         self._set_versions({})
+        self._set_schemas(b"")
 
     # Queries.
 
@@ -114,7 +122,7 @@ class ReplicatedStore(Store):
             for index, (term, stamp, payload) in enumerate(rows, entries.first):
                 context = Context()  # a change of `decimal`'s precision must not outlast its entry
                 command = context.run(self._decode, payload, index)
-                self.last_commands.append(command)
+                self.last_commands.append((command, self.in_force))
                 self.commands = parts_of(command)
                 self.applied, self.term = index, term
                 self.clock = max(self.clock, stamp + self.clock_lead)
@@ -152,7 +160,7 @@ class ReplicatedStore(Store):
         if self.decoded and (command := self.decoded.pop(payload, None)) is not None:
             return command
         try:
-            return self.schema.decode(payload)
+            return self.schema.decode(payload, in_force=self.in_force)
         except ProtocolError as error:
             raise_if_local(error)
             raise MachineTooOld(_stopped(f"it cannot read log entry {index} ({error})")) from error
@@ -217,28 +225,40 @@ class ReplicatedStore(Store):
         for content in self._expiring:
             content.expire()
 
-    # Versions.
+    # Releases.
 
-    def lacks_versions(self, command: Command[Any]) -> dict[str, int]:
-        """Return the versions of features that a command needs, and that are not in force."""
-        missing: dict[str, int] = {}
-        for one in parts_of(command):
-            feature = self.schema.owners.get(type(one))
-            if not feature:
-                continue
-            needed, in_force = one.since, self.versions.get(feature, 0)
-            if in_force < self.supported[feature]:  # only during an upgrade, because it is slow
-                needed = max(needed, since_of_fields(one))
-            if needed > in_force:
-                missing[feature] = max(needed, missing.get(feature, 0))
-        return missing
+    @property
+    def is_in_force(self) -> bool:
+        """True if the cluster uses the versions and the schemas of this release."""
+        if self.in_force is None or self.in_force.release != self._release:
+            return False
+        return not higher(self.supported, self.recorded_versions)
 
-    def raise_versions(self, versions: Mapping[str, int]) -> None:
+    def entry_of(self, command: Command[Any], payload: bytes) -> bytes:
+        """Return a decoded request as a log entry that all servers can apply.
+
+        Raises:
+            TooNew: it uses something that the recorded schemas lack.
+
+        """
+        if self.in_force is None:
+            raise TooNew("the cluster has not recorded its release yet; nothing was written")
+        if self.in_force.is_own and all(is_ours(type(one)) for one in parts_of(command)):
+            return payload
+        return dumps(command, CommandFormat({}, self.in_force), bytes_max=COMMAND_BYTES_MAX)
+
+    def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
         """See `Store.raise_versions`."""
         if missing := higher(versions, self.supported):
             why = f"from entry {self.applied} on the cluster uses {describe(missing)}"
             raise MachineTooOld(_stopped(why))
+        if in_force := in_force_of(schemas, self.schemas):
+            in_force.check(self.in_force)
+            self._set_schemas(schemas)
         self._set_versions({**self.recorded_versions, **higher(versions, self.recorded_versions)})
+
+    def _set_schemas(self, recorded: bytes) -> None:
+        self._recorded_schemas, self.in_force = recorded, in_force_of(recorded, self.schemas)
 
     def _set_versions(self, recorded: Mapping[str, int]) -> None:
         self.recorded_versions = dict(sorted(recorded.items()))
@@ -262,7 +282,7 @@ class ReplicatedStore(Store):
 
         Only references are collected now; the values that they refer to never change.
         """
-        return snapshot_chunks(self._summary(), self._contents.values())
+        return snapshot_chunks(self._summary(), self.in_force, self._contents.values())
 
     def backup(self) -> Iterator[bytes]:
         """Return a `snapshot` without the chunks of a restore that is under way."""
@@ -271,7 +291,9 @@ class ReplicatedStore(Store):
 
     def state_digest(self) -> bytes | Iterator[bytes]:
         """Encode the state for a comparison; a large one in a thread, like a snapshot."""
-        chunks = snapshot_chunks(self._summary(), self._contents.values(), compared=True)
+        chunks = snapshot_chunks(
+            self._summary(), self.in_force, self._contents.values(), compared=True
+        )
         begun = bytearray()
         for chunk in chunks:
             begun += chunk
@@ -323,13 +345,20 @@ class ReplicatedStore(Store):
             self._writable = False
 
     def _summary(self) -> Summary:
-        return Summary(self.applied, self.clock, self.recorded_versions, self.clock_lead)
+        return Summary(
+            self.applied,
+            self.clock,
+            self.recorded_versions,
+            self.clock_lead,
+            self._recorded_schemas,
+        )
 
     def _install(self, image: Image) -> None:
         self.applied, self.clock = image.summary.applied, image.summary.clock
         self.clock_lead = image.summary.clock_lead
         self._set_contents(image.contents)
         self._set_versions(image.summary.versions)
+        self._set_schemas(image.summary.schemas)
         self.restored += 1
         self._watchers.notify_all()
 

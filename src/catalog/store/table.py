@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Self, TypeVar
 from uuid import UUID
 
-from attrs import fields_dict, frozen, has, inspect
+from attrs import frozen
 
 from catalog.limits import EMPTY
-from catalog.rpc.codec import dumps, loads
+from catalog.rpc.codec import PLAIN, arrived, dumps, loads, unstructure
+from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import Need
 from catalog.store.changes import ChangeKind, ChangeLog, RowChange
 from catalog.store.content import (
@@ -31,7 +32,11 @@ from catalog.store.content import (
     rebased,
     written,
 )
+from catalog.store.immutable import check_immutable
 from catalog.store.topics import ALL, KEY, Group
+from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
+from quorum.objects.records import field_hints
+from quorum.objects.schema_in_force import stored_key
 
 Row = TypeVar("Row")
 
@@ -101,18 +106,19 @@ class Rows(Content[Row]):
         table = self.table
         if type(row) is not table.row:
             raise TypeError(f"table {table.name!r} has rows of {table.row.__name__}, not {row!r}")
-        # A row that does not match its annotations must fail now, and not when a snapshot is read.
-        row = loads(dumps(row), table.row)
+        row = self._as_stored(row)
         key = table.key_of(row)
         if not isinstance(key, str):
             raise TypeError(f"the key of a row of table {table.name!r} must be a str, not {key!r}")
         self.db.on_put(table, key)
         old = self._rows.get(key)
         if table.has_log_indexes:
-            if old is not None and old == written(row, old, getattr(old, "modify_index", 0)):
+            if old is not None and _is_same(
+                old, written(row, old, getattr(old, "modify_index", 0))
+            ):
                 return old
             row = written(row, old, self.db.applied)
-        elif old is not None and old == row:
+        elif old is not None and _is_same(old, row):
             return old
         self._groups_of(row)  # a faulty index fails before anything has changed
         self.record(key, old, row)
@@ -201,6 +207,18 @@ class Rows(Content[Row]):
         self._indexes = Indexes(index, dict.fromkeys(groups, index))
         return self
 
+    def _as_stored(self, row: Row) -> Row:
+        """Return a row as each server reads it from a snapshot; raise `TypeError` if it differs.
+
+        Fields that only a newer release has keep their defaults, as on the older servers.
+        """
+        kind, in_force, key = self.table.row, self.db.in_force, stored_key(self.table.name)
+        row = arrived(row, kind, kind.__name__, compare=not is_ours(kind))
+        if in_force is None or in_force.is_own or key not in in_force:
+            return row
+        ((_, plain),) = in_force.project(key, [(0, unstructure(row))])
+        return loads(dumps(plain, PLAIN), kind)
+
     def _visible(self, keys: Iterable[str]) -> tuple[Row, ...]:
         """Return the rows with these keys that the sender of the running query may see."""
         rows, visible = map(self._rows.__getitem__, keys), self.table.visible
@@ -232,13 +250,18 @@ class Rows(Content[Row]):
         return sorted(groups)
 
 
+def _is_same(old: Any, new: Any) -> bool:
+    """Return true if two rows are equal, and also look alike, as 1.0 and 1.00 do not."""
+    return bool(old == new) and (is_ours(type(old)) or not difference(old, new, DEPTH_MAX))
+
+
 class Table(BaseTable[Row, Rows[Row]]):
     """The declaration of a table; in a command or query, `db[table]` gives its `Rows`.
 
     Args:
         name: identifies the table in snapshots and subscriptions.
-        row: a frozen attrs class with annotated fields. Prefer tuples and `Mapping` to lists and
-            dicts: a change inside a stored row would be neither noticed nor undone.
+        row: a frozen attrs class, dataclass or pydantic model. Its fields must be immutable too:
+            tuples, frozensets and `Mapping` instead of lists, sets and dicts.
         key: the attribute, a text, that identifies a row; empty for a table with only one row.
         indexes: secondary indexes by name. Each function returns the text, or the texts, under
             which `Rows.where` finds a row.
@@ -263,13 +286,11 @@ class Table(BaseTable[Row, Rows[Row]]):
         visible: Callable[[Row], Need] | None = None,
         watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
-        kind: Any = row
-        if not (has(kind) and inspect(kind).is_frozen):
-            raise TypeError(f"the rows of table {name!r} need a class with @attrs.frozen")
-        fields = fields_dict(kind)
+        check_immutable(row, name)
+        fields = field_names(row) or ()
         if key and key not in fields and not hasattr(row, key):
             raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
-        if key in fields and fields[key].type in NOT_TEXTS:
+        if key in fields and field_hints(row).get(key) in NOT_TEXTS:
             raise TypeError(
                 f"the key of table {name!r} must be a text, and {row.__name__}.{key} is not: use "
                 f"another field, or a property that returns `str(self.{key})`"

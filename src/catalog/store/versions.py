@@ -1,63 +1,61 @@
-"""The versions of features, for rolling upgrades.
+"""The entry that puts a release in force: the versions of its features, and its schemas.
 
-A command must have the same effect on every replica, even if they run different releases. So each
-feature declares the highest version that its code supports, and the log records the *version in
-force*. These rules keep the replicas equal:
+The rules are those of `quorum`: see `quorum.objects.schema_in_force` for what a release may write,
+and `quorum.trio.releases` for when it comes into force. Only the numbers differ, since each feature
+has a version of its own:
 
-* The leader refuses a command whose `since` is above the version in force, or that uses a field
-  with such a `since` in its metadata. Changed behaviour of an
-  existing command or trigger must depend on `db.version(feature)`.
-* The leader raises a version when all voters and learners have published by gossip that they
-  support it. Until then, every upgraded server can be rolled back. A version is never lowered.
-* A feature that is new to the cluster has the version 0 until then, and its triggers do not run.
-* A server stops at an entry or a snapshot that it does not understand, and never skips one.
-
-Before the first versions are recorded, each feature of a server counts as version 1. `quorum` has
-the same rules for a state machine with a single version (`StateMachine.version`).
+* Changed behaviour of an existing command or trigger must depend on `db.version(feature)`.
+* A feature that is new to the cluster has the version 0 at first, and its triggers do not run.
+* A version is never lowered. Before the first entry, each feature counts as version 1.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Mapping
-from typing import ClassVar
+from functools import lru_cache
+from typing import ClassVar, Final
 
-import attrs
-from attrs import frozen
+from attrs import field, frozen
 
+from catalog.rpc.codec import MESSAGE_BYTES_MAX
 from catalog.store.command import Command
 from catalog.store.content import Store
+from quorum.objects.schema import Schema
+from quorum.objects.schema_in_force import SchemaInForce, Schemas, encode_schemas
+
+PARSED_MAX: Final = 8
+"""The recorded schemas that are kept in their parsed form. Each snapshot repeats them."""
 
 
 @frozen
 class RaiseVersions(Command[None]):
-    """Put these versions of features in force, unless higher ones are."""
+    """Put these versions of features in force, unless higher ones are, and record these schemas."""
 
     internal: ClassVar[bool] = True
 
     versions: Mapping[str, int]
+    schemas: bytes = field(default=b"", repr=False)
+    """The result of `packed`; empty: the recorded ones stay."""
 
     def apply(self, db: Store) -> None:
-        """Record the versions; a server that lacks one stops here."""
-        db.raise_versions(self.versions)
+        """Record the release; a server that cannot keep to it stops here."""
+        db.raise_versions(self.versions, self.schemas)
 
 
-def since_of_fields(value: object) -> int:
-    """Return the highest `metadata={"since": N}` of the fields that are in use, at any depth."""
-    if isinstance(value, Mapping):
-        value = tuple(value.values())
-    if isinstance(value, tuple | list | set | frozenset):
-        return max(map(since_of_fields, value), default=1)
-    kind: type = type(value)
-    if not attrs.has(kind):
-        return 1
-    needed = 1
-    for field in attrs.fields(kind):
-        inner, default = getattr(value, field.name), field.default
-        if factory := getattr(default, "factory", None):  # of an `attrs.Factory`
-            default = factory(value) if default.takes_self else factory()
-        if inner != default:  # a default is not encoded
-            needed = max(needed, field.metadata.get("since", 1), since_of_fields(inner))
-    return needed
+def packed(schemas: Schemas) -> bytes:
+    """Encode schemas for the log and for snapshots. They repeat many classes, so compress them."""
+    return zlib.compress(encode_schemas(schemas))
+
+
+def in_force_of(data: bytes, own: Schemas) -> SchemaInForce | None:
+    """Return the translations between `packed` schemas and ours; `None` if there are none."""
+    return _parsed(data, tuple(own.items())) if data else None
+
+
+@lru_cache(PARSED_MAX)
+def _parsed(data: bytes, own: tuple[tuple[str, Schema], ...]) -> SchemaInForce:
+    return SchemaInForce(zlib.decompressobj().decompress(data, MESSAGE_BYTES_MAX), dict(own))
 
 
 def higher(versions: Mapping[str, int], than: Mapping[str, int]) -> dict[str, int]:

@@ -1,13 +1,13 @@
 """The request that carries a command to the leader, and the encoding of commands and results.
 
-A command is encoded once, by its sender, and is forwarded and logged as it is. Only the sender and
+A command is encoded once, by its sender, and is forwarded as it is. Only the sender and
 the servers need its class: the agents in between pass on the bytes of both command and result.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from contextlib import suppress
 from itertools import repeat
 from typing import Any, Final
 
@@ -19,23 +19,28 @@ from catalog.rpc.codec import (
     Encoded,
     Format,
     dumps,
-    pop_tag,
     structure,
-    tag_of,
-    tagged,
+    structure_answer,
     unpacked,
     unstructure,
+    unstructure_request,
 )
 from catalog.rpc.needs import Need
 from catalog.rpc.outcome import Applied, Refusal, refusal_code
 from catalog.rpc.request import Answerer, Handler, Request, request
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.command import Command
+from catalog.store.command import Command, tag_of
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
 from quorum.machine.session_requests import HEADER_BYTES, open_request, parse
 from quorum.machine.session_requests import Request as SessionRequest
+from quorum.objects.schema_in_force import UNTIL_ALL, SchemaInForce, result_key
+from quorum.objects.translation import Untranslatable
 
 COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
+
+
+class TooNew(ProtocolError):
+    """A command uses something that the recorded schemas lack."""
 
 
 class CommandFormat(Format):
@@ -43,23 +48,29 @@ class CommandFormat(Format):
 
     Args:
         kinds: the commands that can be decoded, by tag. Encoding needs none.
+        in_force: the schemas in which the log is written; `None` for a request.
 
     """
 
     name = "command"
 
-    def __init__(self, kinds: Mapping[str, type[Command[Any]]]) -> None:
-        self._kinds = kinds
+    def __init__(
+        self, kinds: Mapping[str, type[Command[Any]]], in_force: SchemaInForce | None = None
+    ) -> None:
+        self._kinds, self._in_force = kinds, in_force
 
     def unstructure(self, command: Command[Any]) -> Any:
         """See `Format.unstructure`."""
         if not isinstance(command, Compound):
-            return tagged(command)
-        return {command.FIELD: list(map(tagged, command.parts)), "type": tag_of(type(command))}
+            return self._tagged(command)
+        return {
+            command.FIELD: list(map(self._tagged, command.parts)),
+            "type": tag_of(type(command)),
+        }
 
     def structure(self, plain: Any, *, validate: bool) -> Command[Any]:
         """See `Format.structure`."""
-        tag = pop_tag(plain)
+        tag = _pop_tag(plain)
         if (kind := COMPOUNDS.get(tag)) is None:
             return self._single(tag, plain, validate=validate)
         parts = plain.pop(kind.FIELD)
@@ -67,8 +78,15 @@ class CommandFormat(Format):
             raise TypeError(f"a {tag} has only an array of {kind.FIELD}")
         if validate and not 0 < len(parts) <= BATCH_COMMANDS_MAX:  # before the work for each
             raise ValueError(f"{len(parts)} {kind.FIELD}; a {tag} has 1 to {BATCH_COMMANDS_MAX}")
-        commands = tuple([self._single(pop_tag(one), one, validate=validate) for one in parts])
+        commands = tuple([self._single(_pop_tag(one), one, validate=validate) for one in parts])
         return evolve_unchecked(object.__new__(kind), **{kind.FIELD: commands})
+
+    def _tagged(self, command: Command[Any]) -> Any:
+        """Return a command's fields, with its tag as "type", or as "@type" if that is taken."""
+        in_force = self._in_force
+        plain = unstructure_request(command) if in_force is None else _recorded(command, in_force)
+        plain["@type" if "type" in plain else "type"] = tag_of(type(command))
+        return plain
 
     def _single(self, tag: str, plain: Any, *, validate: bool) -> Command[Any]:
         kind = self._kinds.get(tag)
@@ -77,8 +95,25 @@ class CommandFormat(Format):
                 f"none of this server's features has the command {tag[:80]!r}: list its class in "
                 f"the commands of its `Feature`, on all servers"
             )
+        if self._in_force is not None:
+            plain = self._in_force.read(tag, plain)
         command: Command[Any] = structure(plain, kind, validate=validate)
         return command
+
+
+def _recorded(command: Command[Any], in_force: SchemaInForce) -> Any:
+    """Return the fields of a command in the recorded schema, or raise `TooNew`."""
+    name, tag = type(command).__name__, tag_of(type(command))
+    if tag not in in_force:
+        raise TooNew(f"{name} is new in this release; {UNTIL_ALL}")
+    try:
+        return in_force.write(tag, unstructure(command))
+    except Untranslatable as error:
+        raise TooNew(f"{error} for {name} is new in this release; {UNTIL_ALL}") from None
+
+
+def _pop_tag(plain: Any) -> Any:
+    return plain.pop("@type" if "@type" in plain else "type")
 
 
 _FOR_ENCODING = CommandFormat({})
@@ -124,37 +159,44 @@ class AppliedFormat(Format):
     name = "result"
     command: Command[Any] | None
     """`None` at an agent that only forwards the command."""
+    in_force: SchemaInForce | None = None
+    """The schemas in which sessions keep the result, so that all releases keep the same bytes."""
 
     def unstructure(self, applied: Applied) -> Any:
         """See `Format.unstructure`."""
         if isinstance(applied, Opened):
             return {"session": applied.session}
-        return _plain_outcome(applied, self.command)
+        return _plain_outcome(applied, self.command, self.in_force)
 
-    def structure(self, plain: Any, *, validate: bool) -> Applied:
+    def structure(self, plain: Any, *, validate: bool) -> Applied:  # noqa: ARG002 - an answer
         """See `Format.structure`."""
         if isinstance(plain, dict):
             return Opened(0, session=tuple(plain["session"]))
-        return _read_outcome(plain, self.command, validate=validate)
+        return _read_outcome(plain, self.command)
 
 
-def _plain_outcome(applied: Applied, command: Command[Any] | None) -> Any:
+def _plain_outcome(
+    applied: Applied, command: Command[Any] | None, in_force: SchemaInForce | None
+) -> Any:
     value, parts = applied.value, []
     if value is not None:
         value = unstructure(value, Any if command is None else command.RESULT)
+        if in_force is not None and not in_force.is_own:
+            with suppress(Untranslatable):  # only this release has computed it
+                value = in_force.write(result_key(tag_of(type(command))), value)
     if applied.parts:
-        parts = list(map(_plain_outcome, applied.parts, _parts_if_known(command)))
+        parts = list(map(_plain_outcome, applied.parts, _parts_if_known(command), repeat(in_force)))
     return [applied.index, applied.refusal, applied.detail, parts, value]
 
 
-def _read_outcome(plain: Any, command: Command[Any] | None, *, validate: bool) -> Applied:
+def _read_outcome(plain: Any, command: Command[Any] | None) -> Applied:
     index, refusal, detail, parts, value = plain
     if value is not None:
-        value = structure(value, Any if command is None else command.RESULT, validate=validate)
+        value = structure_answer(value, Any if command is None else command.RESULT)
     if parts:
         if command is not None and len(parts) != len(parts_of(command)):
             raise ValueError("the token permitted other parts when the batch was first sent")
-        parts = map(partial(_read_outcome, validate=validate), parts, _parts_if_known(command))
+        parts = map(_read_outcome, parts, _parts_if_known(command))
     return Applied(index, refusal and refusal_code(refusal), detail, tuple(parts), value)
 
 

@@ -19,6 +19,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import ChangeKind, RowChange
 from catalog.store.content import BaseTable, Store
 from catalog.store.topics import Topic
+from quorum.objects.object_graph import LOCAL
 
 Row = TypeVar("Row")
 
@@ -32,7 +33,9 @@ class Delta:
     index: int
     items: Deferred
     """The rows or the changes. Only the servers and the subscriber know their type."""
-    feed: Feed | None = field(default=None, init=False, eq=False, repr=False)
+    feed: Feed | None = field(
+        default=None, init=False, eq=False, repr=False, metadata={LOCAL: True}
+    )
     """The feed that the delta is from; only at the server that made it."""
 
     @classmethod

@@ -16,6 +16,7 @@ from catalog.rpc.request import Blocking, Push, Request, Streaming, request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.topics import Topic
 from catalog.watch.feed import Delta, Feed
+from quorum.objects.object_graph import LOCAL
 
 
 @frozen
@@ -120,7 +121,9 @@ class WatchMany(Streaming, Request[WatchBatch]):
     """The numbers of subscriptions that have ended."""
     wait: float = field(default=0.0, converter=seconds)
     """Seconds after which the poll ends, with or without changes."""
-    push: Push | None = field(default=None, init=False, eq=False, repr=False)
+    push: Push | None = field(
+        default=None, init=False, eq=False, repr=False, metadata={LOCAL: True}
+    )
     """See `Streaming`. Without it, a poll ends with the first change."""
 
     @property

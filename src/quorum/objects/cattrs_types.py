@@ -13,7 +13,7 @@ from collections.abc import Set as AbstractSet
 from contextvars import ContextVar
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
-from enum import EnumType
+from enum import Enum, EnumType
 from fractions import Fraction
 from functools import cache, lru_cache
 from heapq import merge
@@ -24,6 +24,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import cbor2
 from cattrs import StructureHandlerNotFoundError
+from cattrs.errors import CattrsError
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
@@ -68,8 +69,8 @@ class Converter(Cbor2Converter):
         )
         self.register_unstructure_hook(datetime, _plain_datetime)
         self.register_structure_hook(datetime, _typed_datetime)
-        self.register_structure_hook(int, _number)
-        self.register_structure_hook(float, _number)
+        for scalar in (int, float, str, bytes, Enum):
+            self.register_structure_hook(scalar, self._typed_scalar)
         self.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
         self.register_structure_hook(NoneType, _none)
         self._register(lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
@@ -77,7 +78,7 @@ class Converter(Cbor2Converter):
         self._register(is_model, lambda kind: model_hooks(kind, self._hooks))
         self._register(_is_alias, self._alias_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
-        self.register_structure_hook_factory(_is_choice, _choice_hook)
+        self.register_structure_hook_func(lambda kind: get_origin(kind) is Literal, _choice)
         for kind in CUSTOM_TYPES:
             self._register_custom(kind)
         _CONVERTERS.append(self)
@@ -94,6 +95,10 @@ class Converter(Cbor2Converter):
     def omits_defaults(self, kind: type) -> bool:  # noqa: ARG002 - a default
         """Return whether the fields of a class are left out while they have their defaults."""
         return False
+
+    def coerce(self, value: Any, kind: type) -> Any:
+        """Convert a scalar of another type. An int stays one in a float field, as in Python."""
+        return value if isinstance(value, int) and kind in (int, float) else kind(value)
 
     def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
         """Write also the fields with `init=False`, because they are state too."""
@@ -112,6 +117,11 @@ class Converter(Cbor2Converter):
             _cattrs_include_init_false=True,
             **_local(cl),
         )
+
+    def _typed_scalar(self, value: Any, kind: type) -> Any:
+        if value.__class__ is kind:
+            return value
+        return _choice(value, kind) if isinstance(kind, EnumType) else self.coerce(value, kind)
 
     def _hooks(self, kind: Any) -> Hooks:
         read = self.get_structure_hook(kind)
@@ -156,6 +166,7 @@ class Converter(Cbor2Converter):
 
 
 _CONVERTERS: Final[list[Converter]] = []
+_CHOICES: Final = Cbor2Converter()
 
 
 def add_custom_type(kind: type) -> None:
@@ -173,22 +184,14 @@ def _is_alias(kind: Any) -> bool:
     return meaning_of(kind) is not kind
 
 
-def _is_choice(kind: Any) -> bool:
-    return isinstance(kind, EnumType) and "_value_" not in kind.__annotations__
-
-
-def _choice_hook(kind: Any) -> Callable[[Any, Any], Any]:
-    """Return the hook of an enum. In an answer, an unknown value gets a member of its own."""
-
-    def member_of(plain: Any, _: Any) -> Any:
-        try:
-            return kind(plain)
-        except ValueError:
-            if not reads_answer.get():
-                raise
-        return _unknown_member(kind, plain)
-
-    return member_of
+def _choice(plain: Any, kind: Any) -> Any:
+    """Return a member of an enum or a `Literal`. An answer may have an unknown one."""
+    try:
+        return _CHOICES.structure(plain, kind)
+    except (ValueError, KeyError, CattrsError) as error:
+        if not reads_answer.get():
+            raise ValueError(f"{plain!r:.100} is no member of {kind}") from error
+    return _unknown_member(kind, plain) if isinstance(kind, EnumType) else plain
 
 
 @lru_cache(_UNKNOWN_MEMBERS_MAX)
@@ -241,11 +244,6 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     moment = datetime.fromisoformat(text)
     offset = moment.utcoffset()
     return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
-
-
-def _number(value: Any, kind: type) -> Any:
-    """Keep an integer in a float field, and a bool in an int field, as Python itself does."""
-    return value if isinstance(value, int) and kind in (int, float) else kind(value)
 
 
 def _none(value: Any, _kind: Any) -> None:

@@ -49,6 +49,10 @@ def stored_key(name: str) -> str:
     return f".{name}"
 
 
+def _is_stored(key: str) -> bool:
+    return key == STATE or key.startswith(stored_key(""))
+
+
 def release_of(schemas: Schemas, versions: object = None) -> int:
     """Return the digest by which servers report their release; see `StateMachine.release`."""
     shapes = {key: schemas[key].shape for key in sorted(schemas)}
@@ -69,7 +73,7 @@ class SchemaInForce:
         self.is_own = data == encode_schemas(own)
         """True if this release has the same schemas, so that nothing needs a translation."""
         recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
-        self._recorded = recorded
+        self.recorded = recorded
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key]) for key in shared}
         self._readers = {key: Translator(recorded[key], own[key]) for key in shared}
@@ -80,31 +84,33 @@ class SchemaInForce:
     @cached_property
     def has_unknown_fields(self) -> bool:
         """True if the recorded state has fields that this release lacks, and so cannot write."""
-        return any(each.kind.endswith("field") for each in self._readers[STATE].differences())
+        stored = (reader for key, reader in self._readers.items() if _is_stored(key))
+        return any(each.kind.endswith("field") for one in stored for each in one.differences())
 
     @cached_property
     def release(self) -> int:
         """The `release_of` the recorded schemas."""
-        return release_of(self._recorded)
+        return release_of(self.recorded)
 
-    def check(self, previous: SchemaInForce | None = None) -> None:
+    def check(self, previous: SchemaInForce | None = None, *, replays: bool = True) -> None:
         """Raise `MachineTooOld` if this release would change what the recorded one has stored.
 
         `previous` was in force before. The fields that it lacks were filled with our defaults.
+        `replays` is true if old commands may be applied again, and make objects with defaults.
         """
         for key in () if self.is_own else sorted(self._writers):
             if key.endswith(result_key("")):
                 continue
-            for place, problem in self._unsafe_changes(key, previous):
+            for place, problem in self._unsafe_changes(key, previous, replays=replays):
                 where = f"`{key.removeprefix('.')}`" if key else "the state"
                 raise MachineTooOld(
-                    f"in this release `{place.removeprefix('.')}` in {where} {problem}. This "
+                    f"in this release `{place.lstrip('[].')}` in {where} {problem}. This "
                     f"server stops, and its data is intact: start it with the former release, or "
                     f"with a corrected one"
                 )
 
     def _unsafe_changes(
-        self, key: str, previous: SchemaInForce | None
+        self, key: str, previous: SchemaInForce | None, *, replays: bool
     ) -> Iterator[tuple[str, str]]:
         filled = previous._places(key, "field") if previous and key in previous else set()  # noqa: SLF001
         # A default that is an object may only have gained fields, in either direction.
@@ -113,8 +119,8 @@ class SchemaInForce:
             if kind == "required field":
                 yield place, "is new, and lacks a default that is the same each time"
             elif fields and fields[0].default and fields[1].default and place in changed:
-                is_stored = key == STATE or key.startswith(stored_key(""))
-                if place in filled or (is_stored and not fields[0].from_factory):
+                is_constant = replays and _is_stored(key) and not fields[0].from_factory
+                if is_constant or place in filled:
                     recorded = f"{cbor2.loads(fields[1].default)!r:.60}"
                     yield place, f"has another default than {recorded}, which would change data"
 
@@ -130,7 +136,7 @@ class SchemaInForce:
         with suppress(Untranslatable):
             return self.write(key, plain)
         with suppress(Untranslatable):
-            return Translator(None, self._recorded[key]).translate(plain)
+            return Translator(None, self.recorded[key]).translate(plain)
         return plain
 
     def read(self, key: str, plain: Any) -> Any:

@@ -23,7 +23,9 @@ TUPLE_ENCODERS: Final[dict[type, Any]] = {tuple: _write}
 """The `encoders` of `cbor2.dumps` that mark every tuple."""
 
 _UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _write}
-_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items)}
+
+TUPLE_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items)}
+"""The `semantic_decoders` of `cbor2.loads` that read marked tuples."""
 
 
 def dumps_with_tuples(plain: Any) -> bytes:
@@ -35,4 +37,4 @@ def dumps_with_tuples(plain: Any) -> bytes:
 
 def loads_with_tuples(data: bytes) -> Any:
     """Decode CBOR in which tuples may be marked."""
-    return cbor2.loads(data, semantic_decoders=_DECODERS)
+    return cbor2.loads(data, semantic_decoders=TUPLE_DECODERS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from fractions import Fraction
 from typing import Any, get_args
 
 import cbor2
@@ -36,9 +37,10 @@ from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.rpc import codec as wire
 from catalog.store.changes import ChangeKind
-from catalog.store.command import Command
+from catalog.store.command import Command, tag_of
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
+from quorum.objects.unions import tags_of
 from tests.catalog.stores import SCHEMA, decode
 
 NODE = Node("n1", "10.0.0.1", {"zone": "a"}, Role.SERVER, "dc2")
@@ -190,8 +192,8 @@ def test_equal_values_have_equal_bytes() -> None:
 
 def test_tags_are_frozen() -> None:
     """Tags are in people's logs: this list may grow, and must not otherwise change."""
-    kinds = (*SCHEMA.commands.values(), Batch, Transaction, *get_args(Check))
-    assert {kind.__name__: wire.tag_of(kind) for kind in kinds} == {
+    kinds = (*SCHEMA.commands.values(), Batch, Transaction)
+    assert {kind.__name__: tag_of(kind) for kind in kinds} == {
         "RegisterNode": "register-node",
         "DeregisterNode": "deregister-node",
         "RegisterService": "register-service",
@@ -232,13 +234,6 @@ def test_tags_are_frozen() -> None:
         "DeleteRole": "delete-role",
         "DeleteToken": "delete-token",
         "BootstrapAccess": "bootstrap-access",
-        "TtlCheck": "ttl",
-        "HttpCheck": "http",
-        "TcpCheck": "tcp",
-        "UdpCheck": "udp",
-        "GrpcCheck": "grpc",
-        "ScriptCheck": "script",
-        "AliasCheck": "alias",
     }
 
 
@@ -277,7 +272,7 @@ def test_tags_are_frozen() -> None:
         {
             "type": "register-service",
             "node": "n",
-            "service": {"name": "w", "checks": [{"type": "ttl", "ttl": 5}]},
+            "service": {"name": "w", "checks": [{"ttl": "5"}]},
         },
     ],
 )
@@ -383,7 +378,7 @@ def test_the_caches_of_encodings_are_limited_in_bytes():
 
 @frozen
 class Card:
-    """A member of a union, with a field that has the name of the tag."""
+    """A member of a union."""
 
     type: str
     watts: float = 0.0
@@ -404,6 +399,29 @@ def test_any_union_of_attrs_classes_is_tagged(value):
     assert value == wire.loads(wire.dumps(value, kind), kind, validate=True)
 
 
-def test_an_int_is_encoded_as_a_float_where_one_is_declared():
-    """Python accepts it there, and strict decoding would refuse it."""
-    assert wire.dumps(Card("h100", 700.0)) == wire.dumps(Card("h100", 700))
+def test_an_int_stays_one_where_a_float_is_declared():
+    """Python accepts it there."""
+    assert int is type(wire.loads(wire.dumps(Card("h100", 700)), Card, validate=True).watts)
+
+
+def test_checks_are_told_apart_as_in_earlier_releases():
+    """Their encodings are in people's logs: a new class must not become a twin of an old one."""
+    assert {"=TcpCheck", "=UdpCheck", "=GrpcCheck"} >= set(tags_of(get_args(Check)).values())
+
+
+@pytest.mark.parametrize(
+    ("plain", "kind"),
+    [
+        (2**5000, int),
+        (Fraction(1, 3), Any),
+        ({1, 2}, frozenset[int]),
+        (dict.fromkeys(range(20_000), 0), dict[int, int]),
+        ("ab", list[str]),
+        ({"a": 1}, frozenset[str]),
+    ],
+    ids=["large integer", "fraction", "set", "many keys", "text", "map"],
+)
+def test_a_request_keeps_its_limits_with_all_types(plain, kind):
+    """Each would be slow to decode, or would be converted."""
+    with pytest.raises(ProtocolError):
+        wire.loads(cbor2.dumps(plain), kind, validate=True)

@@ -8,9 +8,10 @@ from trio.testing import wait_all_tasks_blocked
 
 from catalog.features.kv.commands import PutKey
 from catalog.store.replica import GROUP_SECONDS_MAX, Replica
+from catalog.store.versions import RaiseVersions, packed
 from catalog.store.write import Write
 from quorum import NotLeader
-from tests.catalog.stores import Registry
+from tests.catalog.stores import Registry, write
 
 WRITE = Write(PutKey("key", b""))
 
@@ -19,7 +20,6 @@ class StalledServer:
     """A Raft server that commits nothing."""
 
     id = leader = "s"
-    is_leader = False  # so that it raises no versions
 
     def __init__(self) -> None:
         self.proposed = 0
@@ -32,7 +32,9 @@ class StalledServer:
 @pytest.fixture
 def replica():
     """A replica of the standard registry on that server."""
-    return Replica(StalledServer(), Registry(), "epoch", lambda _: {})  # type: ignore[arg-type]
+    store = Registry()
+    write(store, RaiseVersions(store.supported, packed(store.schemas)))
+    return Replica(StalledServer(), store, "epoch")  # type: ignore[arg-type]
 
 
 async def write_until(replica: Replica, deadline: float) -> None:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
 import pytest
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen, make_class
+from pydantic import BaseModel
 
 import catalog
 from catalog import Command, ConfigError, Feature, ProtocolError, Query, Store, Table
@@ -27,7 +30,7 @@ class Shard:
     price: Decimal | None = None
     made: datetime | None = None
     zones: frozenset[str] = frozenset()
-    extra: Any = None
+    limits: Mapping[int, timedelta] = field(factory=dict)
 
 
 SHARDS = Table("shards", Shard, "name")
@@ -65,27 +68,92 @@ FEATURE = Feature("shards", [SHARDS], [Put, Count], [Total])
 
 def test_the_documented_types_arrive_unchanged():
     """Commands and rows are encoded in the same way."""
-    made = datetime(2030, 1, 2, tzinfo=UTC)
-    shard = Shard("a", 1, UUID(int=7), Decimal("1.10"), made, frozenset("xy"))
+    made = datetime(2030, 1, 2, tzinfo=timezone(timedelta(hours=2)))
+    limits = {2**70: timedelta(1), 1: timedelta(2)}
+    shard = Shard("a", 1, UUID(int=7), Decimal("1.10"), made, frozenset("xy"), limits)
     store = ReplicatedStore([FEATURE])
     (applied,) = write(store, Put(shard))
 
-    assert shard == applied.value
+    assert (shard, made.utcoffset()) == (applied.value, applied.value.made.utcoffset())
     assert Put(shard) == store.schema.decode(encode(Put(shard)), validate=True)
 
 
 @pytest.mark.parametrize(
     ("shard", "text"),
     [
-        (Shard("a", made=datetime(2030, 1, 2)), "has no time zone"),  # noqa: DTZ001
-        (Shard("a", extra=object()), "Each value must match its annotation"),
-        ("a", "Each value must match its annotation"),
+        (Shard("a", 5.5), "`Put.shard.number`: expected int, not 5.5"),  # type: ignore[arg-type]
+        (Shard("a", zones=["x"]), "`Put.shard.zones` would arrive as"),  # type: ignore[arg-type]
+        ("a", "cannot encode `Put.shard`"),
     ],
 )
 def test_a_value_that_cannot_arrive_unchanged_is_not_sent(shard, text):
-    """A time without a zone would depend on the zone of each machine."""
-    with pytest.raises(ProtocolError, match=text):
+    """The error names the field, and is a `TypeError` as in `quorum`."""
+    with pytest.raises(TypeError, match=text):
         encode(Put(shard))
+
+
+@dataclass(frozen=True)
+class Rack:
+    name: str
+    shards: tuple[Shard, ...] = ()
+    modify_index: int = 0
+
+
+class Hall(BaseModel, frozen=True, arbitrary_types_allowed=True):
+    name: str
+    racks: tuple[Rack, ...] = ()
+    modify_index: int = 0
+
+
+RACKS, HALLS = Table("racks", Rack, "name"), Table("halls", Hall, "name")
+
+
+@dataclass(frozen=True)
+class PutRack(Command[Rack]):
+    rack: Rack
+
+    def apply(self, db: Store) -> Rack:
+        return db[RACKS].put(self.rack)
+
+
+class PutHall(BaseModel, Command[Hall]):
+    hall: Hall
+
+    def apply(self, db: Store) -> Hall:
+        return db[HALLS].put(self.hall)
+
+
+async def test_rows_and_commands_may_be_dataclasses_and_models(autojump_clock):
+    """They get their log indexes, too."""
+    rack = Rack("r", (Shard("a", id=UUID(int=7)),))
+    async with open_cluster(Feature("x", [RACKS, HALLS], [PutRack, PutHall]), servers=1) as cluster:
+        stored = await cluster.nodes["c1"].do(PutRack(rack))
+        hall = await cluster.nodes["c1"].do(PutHall(hall=Hall(name="h", racks=(rack,))))
+
+    assert (rack.shards, (rack,)) == (stored.shards, hall.racks)
+    assert 0 < stored.modify_index < hall.modify_index
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        list[str],
+        dict[str, str],
+        set[str],
+        bytearray,
+        Any,
+        Sequence[str],
+        Mapping[str, list[str]],
+        tuple[list[int], ...] | None,
+        make_class("Open", ["name"]),
+    ],
+    ids=str,
+)
+def test_a_row_that_could_be_changed_in_place_is_refused(kind):
+    """Neither subscribers nor indexes would learn of such a change."""
+    row = make_class("Worker", {"tags": field(type=kind)}, frozen=True)
+    with pytest.raises(TypeError, match=r"changed in place, because `Worker\.tags`"):
+        Table("workers", row, "")
 
 
 def test_an_integer_key_is_refused_with_the_table():
@@ -110,9 +178,9 @@ def test_a_result_of_the_wrong_class_undoes_the_command(caplog):
     (applied,) = write(store, Count())
 
     assert (Refusal.FAILED, ()) == (applied.refusal, store[SHARDS].all())
-    assert "raised TypeError; nothing changed" in applied.detail
-    assert "Count returned a value of the class Shard" in caplog.text
-    with pytest.raises(TypeError, match="Total returned a value of the class tuple"):
+    assert "raised Unencodable; nothing changed" in applied.detail
+    assert "`Count.result`" in caplog.text
+    with pytest.raises(TypeError, match=r"`Total\.result`"):
         store.find(Total())
 
 

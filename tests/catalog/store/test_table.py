@@ -171,7 +171,7 @@ def test_the_order_of_the_features_does_not_change_the_order_of_the_triggers() -
     for table in tables:
         table.on_change_of(WORKERS)(lambda *_, name=table.name: calls.append(name))
     for order in (tables, tables[::-1]):
-        run(Put("w1").apply, *order)
+        run(lambda db: Put("w1").apply(db).name, *order)
 
     assert ["a", "b", "a", "b"] == calls
 
@@ -240,12 +240,12 @@ def test_tables_change_only_in_log_entries(db: ReplicatedStore) -> None:
 
 @frozen
 class Timed(Delete):
-    since: float  # type: ignore[assignment, misc]
+    internal: float  # type: ignore[assignment, misc]
 
 
 @frozen
 class Later(Delete):
-    since: ClassVar[int] = 2
+    internal: ClassVar[bool] = True
 
 
 @pytest.mark.parametrize(
@@ -256,7 +256,7 @@ class Later(Delete):
         (Feature("x", [], [make_class("Batch", [], (Delete,))]), "rename yours"),
         (Feature("x", [], [make_class("Idle", [], (Command,))]), "needs a method `apply"),
         (Feature("x", [], [Job]), "derive it from catalog.Command"),  # type: ignore[list-item]
-        (Feature("x", [], [Timed]), "Timed.since is a field"),
+        (Feature("x", [], [Timed]), "Timed.internal is a field"),
     ],
 )
 def test_conflicting_declarations_are_refused(feature: Feature, text: str) -> None:

@@ -7,7 +7,7 @@ from typing import ClassVar
 import cbor2
 import pytest
 import trio
-from attrs import evolve, field, frozen
+from attrs import evolve, frozen
 
 from catalog import (
     AgentFailed,
@@ -23,7 +23,7 @@ from catalog import (
 from catalog.extend import Batch, Refusal, Write
 from catalog.rpc.codec import Encoded
 from catalog.store.store import ReplicatedStore
-from catalog.store.versions import RaiseVersions
+from catalog.store.versions import RaiseVersions, packed
 from catalog.testing import Cluster, open_cluster
 from quorum import MachineTooOld
 from tests.catalog.stores import write
@@ -67,8 +67,6 @@ class AddUpToTen(Add):
 @frozen
 class Reset(Command[None]):
     """The second release adds a command with a table."""
-
-    since: ClassVar[int] = 2
 
     def apply(self, db: Store) -> None:
         db[RESETS].put(db[COUNTERS].delete("c") or Counter("c"))
@@ -114,7 +112,7 @@ async def test_a_rolling_upgrade_takes_effect_with_the_last_server(autojump_cloc
         await cluster.leader()
         await trio.sleep(15)
         for command in (Reset(), Batch([Add(1), Reset()])):
-            with pytest.raises(Refused, match="version 2 of feature 'counters'") as refused:
+            with pytest.raises(Refused, match="Reset is new in this release") as refused:
                 await client.do(command)
             assert Refusal.TOO_NEW == refused.value.applied.refusal
         assert ({1}, 16) == (versions(cluster), await client.read(Value()))
@@ -177,7 +175,7 @@ async def test_a_new_feature_waits_for_all_servers(autojump_clock):
     "request_",
     [
         Write(Reset()),
-        Write(Add("eight")),  # type: ignore[arg-type]
+        Write(Encoded(cbor2.dumps({"type": "add", "amount": "eight"}))),
         Write(Encoded(b"noise")),
         Write(RaiseVersions({"counters": 9})),
         Write(Batch([Add(1), RaiseVersions({"counters": 9})])),
@@ -227,7 +225,7 @@ class Labelled:
 
     name: str
     value: int = 0
-    label: str = field(default="", metadata={"since": 2})
+    label: str = ""
 
 
 LABELLED = Table("counters", Labelled, "name")
@@ -258,28 +256,49 @@ async def test_a_new_field_is_refused_until_its_version_is_in_force(autojump_clo
     """The servers of the old release would stop at that entry."""
     async with open_cluster(UNLABELLED_RELEASE) as cluster:
         client, labelled = cluster.nodes["c1"], SetLabelled((Labelled("a", label="x"),))
-        with pytest.raises(ProtocolError, match="Counter has no field 'label' here"):
+        with pytest.raises(ProtocolError, match=r"`counters\[0\]\.label` = 'x'"):
             await client.do(labelled)
+        await client.do(SetLabelled((Labelled("a"),)))  # the client may be upgraded first
         for name in ("s1", "s2"):
             await restart(cluster, name, LABELLED_RELEASE)
         await cluster.crash("s3")  # so that a server of the new release leads
         await cluster.leader()
         await client.do(SetLabelled((Labelled("a", 1),)))
-        with pytest.raises(Refused, match="version 2 of feature 'counters'"):
+        with pytest.raises(Refused, match="'x' for SetLabelled is new"):
             await client.do(labelled)
 
         await restart(cluster, "s3", LABELLED_RELEASE)
         await client.do(labelled)
 
 
-async def test_a_subscriber_of_the_old_release_learns_that_it_cannot_read_a_row(autojump_clock):
-    """It does not wait for ever."""
+async def test_a_subscriber_of_the_old_release_ignores_a_new_field(autojump_clock):
+    """So one upgraded provider does not stop all routers."""
     async with open_cluster(LABELLED_RELEASE, servers=1) as cluster:
         client = cluster.nodes["c1"]
-        await client.do(SetLabelled((Labelled("a", label="x"),)))
         async with client.subscribe(COUNTERS) as counters:
-            with pytest.raises(ValueError, match="Counter has no field 'label' here"):
-                await anext(counters)
+            await anext(counters)
+            await client.do(SetLabelled((Labelled("a", label="x"),)))
+            await anext(counters)
+            assert [Counter("a")] == list(counters.view)
+
+
+@frozen
+class SetAndLabel(Set):
+    """The second release fills the new field by itself."""
+
+    KIND: ClassVar[str] = "set"
+
+    def apply(self, db: Store) -> None:
+        db[LABELLED].put(Labelled("a", label="x"))
+
+
+def test_a_new_field_keeps_its_default_until_its_release_is_in_force():
+    """The older servers do not compute it, and would have other rows after their upgrade."""
+    old = ReplicatedStore([UNLABELLED_RELEASE])
+    new = ReplicatedStore([Feature("counters", [LABELLED], [SetAndLabel])])
+    for release, label in ((old, ""), (new, "x")):
+        write(new, RaiseVersions({"counters": 1}, packed(release.schemas)), SetAndLabel(()))
+        assert (Labelled("a", label=label),) == new[LABELLED].all()
 
 
 @pytest.mark.long

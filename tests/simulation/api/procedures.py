@@ -141,18 +141,20 @@ async def do_nothing(_: World) -> None:
 
 
 async def upgrade(world: World) -> None:
-    """Install the new release server by server, switch the version, and restart one server."""
-    for host in shuffled(world):
+    """Install the new release server by server, await the new version, and restart one server."""
+    *first, last = shuffled(world)
+    for host in first:
         await install(world, host, NEW)
     world.orders_before_upgrade = len(world.orders.longest)
+    await install(world, last, NEW)
     await repeat("upgrade", lambda: at_server(shuffled(world)[0], lambda it: it.server.upgrade(2)))
     world.is_upgraded = True
     await install(world, shuffled(world)[0], NEW)
 
 
 async def roll_back(world: World) -> None:
-    """Install the new release on some or all servers, then the old one again."""
-    hosts = shuffled(world)[: world.random.randint(1, 3)]
+    """Install the new release on some servers, then the old one again."""
+    hosts = shuffled(world)[: world.random.randint(1, 2)]
     for release in (NEW, OLD):
         for host in hosts:
             await install(world, host, release)

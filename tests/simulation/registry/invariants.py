@@ -164,7 +164,7 @@ class Invariants:
 
     def _check_once(self, index: int) -> None:
         """Check the last entry. Each compare-and-set of the workload has a value of its own."""
-        (command,) = self.truth.last_commands
+        ((command, _),) = self.truth.last_commands
         if isinstance(command, PutKey) and command.cas is not None:
             first = self._appended.setdefault((command.key, command.value), index)
             if first != index:

@@ -1,0 +1,268 @@
+"""The table of changes in `docs/guides/releases.md`, run against `quorum` and against `catalog`."""
+
+# No `from __future__ import annotations`: the annotations name classes that are arguments here.
+
+import dataclasses
+from contextlib import asynccontextmanager
+from enum import Enum
+from typing import Any, Literal, NamedTuple
+from uuid import uuid4
+
+import attrs
+import cbor2
+import pydantic
+import pytest
+import trio
+
+import catalog
+import quorum
+from catalog.operator import TransferLeadership
+from catalog.testing import open_cluster
+from quorum.objects.commands import command_of
+from quorumkit.nursery import background_tasks
+from tests.quorum.trio.test_releases import Cluster
+
+NAMES = ("s1", "s2", "s3")
+Kind = Enum("Kind", {"http": "http"})
+NewKind = Enum("NewKind", {"http": "http", "grpc": "grpc"})
+
+
+def attrs_row(**fields: tuple[Any, Any]) -> Any:
+    """Return a frozen class with a name and these fields, each with its type and its default."""
+    made = {name: attrs.field(type=kind, default=it) for name, (kind, it) in fields.items()}
+    return attrs.make_class("Row", {"name": attrs.field(type=str), **made}, frozen=True)
+
+
+def dataclass_row(**fields: tuple[Any, Any]) -> Any:
+    made = [(name, kind, default) for name, (kind, default) in fields.items()]
+    return dataclasses.make_dataclass("Row", [("name", str), *made], frozen=True)
+
+
+def model_row(**fields: Any) -> Any:
+    config = pydantic.ConfigDict(frozen=True)
+    return pydantic.create_model("Row", __config__=config, name=(str, ...), **fields)
+
+
+class Change(NamedTuple):
+    """The rows of two releases."""
+
+    old: Any
+    new: Any
+    uses: dict[str, Any] = {}  # noqa: RUF012 - never changed
+    """The fields of a row that only the new release can write."""
+
+
+PORT = (int, 80)
+Inner, NewInner = attrs_row(), attrs_row(gpu=(str, ""))
+
+ALLOWED = {
+    **{
+        f"a field, in {row.__name__}": Change(
+            row(port=PORT), row(port=PORT, gpu=(str, "")), {"gpu": "h100"}
+        )
+        for row in (attrs_row, dataclass_row, model_row)
+    },
+    "a field with a factory": Change(
+        attrs_row(), attrs_row(tags=(tuple[str, ...], attrs.Factory(tuple))), {"tags": ("a",)}
+    ),
+    "a field of an inner class": Change(
+        attrs_row(inner=(Inner, Inner("i"))),
+        attrs_row(inner=(NewInner, NewInner("i"))),
+        {"inner": NewInner("i", "h100")},
+    ),
+    "a member of an enum": Change(
+        attrs_row(kind=(Kind, Kind.http)),
+        attrs_row(kind=(NewKind, NewKind.http)),
+        {"kind": NewKind.grpc},
+    ),
+    "a value of a literal": Change(
+        attrs_row(kind=(Literal["http"], "http")),
+        attrs_row(kind=(Literal["http", "grpc"], "http")),
+        {"kind": "grpc"},
+    ),
+    "a field beside a computed default": Change(
+        attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex))),
+        attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex)), gpu=(str, "")),
+        {"gpu": "h100"},
+    ),
+}
+
+REFUSED = {
+    "another default": Change(attrs_row(port=PORT), attrs_row(port=(int, 8080))),
+    "a field with a computed default": Change(
+        attrs_row(), attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex)))
+    ),
+    "a field without a default": Change(attrs_row(), attrs_row(id=(str, attrs.NOTHING))),
+}
+
+
+class Classes:
+    """Three servers of `quorum` that keep rows in a class."""
+
+    def __init__(self, cluster: Cluster, old: Any) -> None:
+        self._cluster, self._old = cluster, self.release(old)
+        self._names = dict(zip(NAMES, cluster.storages, strict=True))
+        self._releases: dict[str, Any] = {}
+
+    @staticmethod
+    def release(row: Any) -> Any:
+        @attrs.define
+        class Rows:
+            rows: list[row] = attrs.Factory(list)
+
+            @quorum.command
+            def add(self, one: row) -> row:
+                self.rows.append(one)
+                return one
+
+            @quorum.command
+            def all(self) -> list[row]:
+                return self.rows
+
+        return Rows
+
+    @classmethod
+    @asynccontextmanager
+    async def open(cls, row: Any):
+        async with background_tasks() as nursery:
+            servers = cls(Cluster(nursery), row)
+            for name in NAMES:
+                await servers.start(name, row)
+            yield servers
+
+    async def start(self, name: str, row: Any) -> None:
+        self._releases[name] = self.release(row)
+        await self._cluster.start(self._releases[name], self._names[name])
+
+    def server(self, name: str) -> Any:
+        return self._cluster.replicas[self._names[name]].server
+
+    async def add(self, name: str, row: Any) -> None:
+        await self._cluster.replicas[self._names[name]].do(self._releases[name].add, row)
+
+    async def rows(self, name: str) -> list[Any]:
+        return list(await self._cluster.replicas[self._names[name]].read(lambda it: it.rows))
+
+    async def rows_at_an_old_client(self) -> list[Any]:
+        answer = command_of(self._releases["s1"].all).plain_result(await self.rows("s1"))
+        return list(command_of(self._old.all).decode_result(cbor2.dumps(answer)))
+
+
+class Features:
+    """Three servers of `catalog` that keep rows in a table, and a client of the old release."""
+
+    def __init__(self, cluster: Any, old: Any) -> None:
+        self._cluster, self._old = cluster, old
+        self._releases = dict.fromkeys(NAMES, old)
+
+    @staticmethod
+    def release(row: Any) -> catalog.Feature:
+        table = catalog.Table("rows", row, "name")
+
+        @attrs.frozen
+        class Add(catalog.Command[row]):
+            one: row
+
+            def apply(self, db):
+                return db[table].put(self.one)
+
+        @attrs.frozen
+        class All(catalog.Query[tuple[row, ...]]):
+            def run(self, db):
+                return db[table].all()
+
+        return catalog.Feature("rows", [table], [Add], [All])
+
+    @classmethod
+    @asynccontextmanager
+    async def open(cls, row: Any):
+        feature = cls.release(row)
+        async with open_cluster(feature) as cluster:
+            yield cls(cluster, feature)
+
+    async def start(self, name: str, row: Any) -> None:
+        self._releases[name] = self.release(row)
+        await self._cluster.crash(name)
+        await self._cluster.start(name, self._releases[name])
+
+    def server(self, name: str) -> Any:
+        return next(one.raft for one in self._cluster.servers if one.node.name == name)
+
+    async def add(self, name: str, row: Any) -> None:
+        node = self._cluster.nodes[name]
+        if (await self._cluster.leader()).name != name:  # the harder case: nobody else checks it
+            await node.ask(TransferLeadership(name))
+        await node.do(self._releases[name].commands[0](row))
+
+    async def rows(self, name: str) -> list[Any]:
+        return list(await self._cluster.nodes[name].read(self._releases[name].queries[0]()))
+
+    async def rows_at_an_old_client(self) -> list[Any]:
+        client = self._cluster.nodes["c1"]
+        async with client.subscribe(self._old.tables[0]) as copy:
+            await anext(copy)
+            assert list(copy.view) == list(await client.read(self._old.queries[0]()))
+            return list(copy.view)
+
+
+both = pytest.mark.parametrize("package", [Classes, Features], ids=["quorum", "catalog"])
+
+
+async def roll_out(servers: Any, row: Any, *names: str) -> None:
+    for name in names:
+        await servers.start(name, row)
+        await trio.sleep(5)
+
+
+def names_of(rows: list[Any]) -> list[str]:
+    return [row.name for row in rows]
+
+
+@both
+@pytest.mark.parametrize("change", ALLOWED.values(), ids=ALLOWED)
+async def test_an_addition_works_once_all_servers_have_it(autojump_clock, caplog, package, change):
+    """It needs no mark and no version, stops no old server, and ends no old client."""
+    old, new, uses = change
+    kept, added = new(name="b"), new(name="c", **uses)
+    async with package.open(old) as servers:
+        await servers.add("s2", old(name="a"))
+        await roll_out(servers, new, "s1")
+        with pytest.raises((ValueError, catalog.Refused), match="once all servers run this"):
+            await servers.add("s1", added)
+        await servers.add("s1", kept)
+        assert ["a", "b"] == names_of(await servers.rows("s2"))
+
+        await trio.sleep(30)
+        assert "differs" not in caplog.text
+
+        await servers.server("s1").take_snapshot()
+        await roll_out(servers, old, "s1")  # it can go back, also from its own snapshot
+        assert await servers.rows("s2") == await servers.rows("s1")
+
+        await roll_out(servers, new, *NAMES)
+        await servers.add("s1", added)
+        await servers.server("s3").take_snapshot()
+        await roll_out(servers, new, "s2", "s3")  # one reads the log again, one its snapshot
+        for name in NAMES:
+            assert [kept, added] == (await servers.rows(name))[1:]
+        assert ["a", "b", "c"] == names_of(await servers.rows_at_an_old_client())
+
+
+@both
+@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
+@pytest.mark.parametrize("change", REFUSED.values(), ids=REFUSED)
+async def test_a_release_that_would_change_data_does_not_run(
+    autojump_clock, package, change, snapshot
+):
+    """Its server names the field."""
+
+    async def upgrade() -> None:
+        async with package.open(change.old) as servers:
+            await servers.add("s1", change.old(name="a"))
+            if snapshot:
+                await servers.server("s1").take_snapshot()
+            await roll_out(servers, change.new, "s1")
+
+    errors = (quorum.MachineTooOld, catalog.AgentFailed, catalog.StartError)
+    with pytest.raises(errors, match=r"in this release `.*(port|id)` in .* default"):
+        await upgrade()
