@@ -98,7 +98,7 @@ async def test_a_later_database_is_refused(release):
     [
         ("bootstrap.json", b'"format": 3', b'"format": 99'),
         ("keyring.json", b'"format": 3', b'"format": 99'),
-        ("registrations", b" 1\n", b" 99\n"),
+        ("registrations", b" 2\n", b" 99\n"),
     ],
 )
 async def test_an_agent_refuses_a_later_file(release, name, old, new):

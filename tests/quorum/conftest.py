@@ -68,3 +68,9 @@ async def real_cluster(nursery) -> JournalCluster:
     """A cluster on the real clock, for sockets and disks, with short timeouts."""
     config = Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0)
     return JournalCluster(nursery, Journal, Members(voters=NAMES), config)
+
+
+@pytest.fixture
+def one_old_server(monkeypatch):
+    """Leaders act as if a server had an older release, so only `upgrade` raises the version."""
+    monkeypatch.setattr("quorum.trio.releases.may_put_in_force", lambda *_, **__: False)

@@ -15,10 +15,10 @@ from typing import Any, Final
 import trio
 
 from quorum.errors import CommandFailed, QuorumError
+from quorum.log import log_event
 from quorum.objects.commands import Command, NotUpgraded, Path
 from quorum.objects.replicated_object import Replicated
 from quorum.trio.server import Server
-from quorumkit.event_log import log_event
 
 RELEASE_SECONDS: Final = 0.5
 """The interval at which a leader looks at the reports. A first command may record the schema."""

@@ -156,6 +156,7 @@ def test_one_method_prepares_the_connections_of_commands_queries_and_copies(tmp_
     machine.close()
 
 
+@pytest.mark.usefixtures("one_old_server")
 async def test_commands_and_migrations_have_the_time_of_their_proposer(autojump_clock, monkeypatch):
     """It is equal on all servers and in a replay. A slightly late clock sets nothing back."""
 

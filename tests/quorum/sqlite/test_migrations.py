@@ -80,6 +80,7 @@ def test_every_way_to_change_a_table_keeps_its_children(script):
         (ENDLESS, sqlite3.OperationalError, "was stopped after"),
     ],
 )
+@pytest.mark.usefixtures("one_old_server")
 async def test_a_migration_that_fails_on_the_real_data_is_rolled_back(
     autojump_clock, monkeypatch, script, error, text
 ):
@@ -100,6 +101,7 @@ async def test_a_migration_that_fails_on_the_real_data_is_rolled_back(
         assert {1} == {server.statistics().version for server in cluster.servers.values()}
 
 
+@pytest.mark.usefixtures("one_old_server")
 async def test_a_migration_is_rehearsed_on_a_backup_and_succeeds_after_a_repair(nursery, tmp_path):
     """The backup has a duplicate that the test's own commands lack."""
     unique = release(f"{REBUILD} CREATE UNIQUE INDEX i ON items (name)")
@@ -137,3 +139,10 @@ async def test_a_slow_migration_keeps_its_pause_while_writers_wait(nursery, tmp_
             written += 1
     assert written == len(await ann.read(Shop.names))
     await cluster.replicas[follower.id].read(Shop.names)
+
+
+async def test_a_new_cluster_has_the_newest_tables(autojump_clock):
+    """Its first command may use a column that a migration adds."""
+    async with open_cluster(release("ALTER TABLE items ADD price INTEGER")) as cluster:
+        await cluster.replicas["n1"].do(Shop.run, ["INSERT INTO items VALUES (1, 'pear', 3)"])
+        assert [["pear"]] * 3 == [each.names() for each in await cluster.settle()]

@@ -147,6 +147,7 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
         assert (await client.status()).members.learners == ("d",)
 
 
+@pytest.mark.usefixtures("one_old_server")
 async def test_mistakes_of_a_client_stop_no_server(servers):
     """In the log an unknown command or argument would stop all of them."""
 

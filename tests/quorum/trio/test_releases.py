@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import define, field, make_class
+from attrs import define, field
 
 from quorum import (
     NOW,
@@ -253,9 +253,9 @@ async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster, autoj
     assert [job, job] == await cluster.replicas["cem"].read(lambda it: it.jobs)
 
 
-async def test_an_upgrade_is_refused_just_after_a_rollback(cluster, autojump_clock, monkeypatch):
+@pytest.mark.usefixtures("one_old_server")
+async def test_an_upgrade_is_refused_just_after_a_rollback(cluster, autojump_clock):
     """The leader still has the server's report from before its restart."""
-    monkeypatch.setattr("quorum.trio.releases.may_put_in_force", lambda *_, **__: False)
     await cluster.start(New, *NAMES)
     await cluster.names()
     leader = cluster.replicas[await cluster.replicas["ann"].server.wait_leader()].server
@@ -532,9 +532,12 @@ async def test_the_value_in_a_battery_can_gain_a_field(nursery, autojump_clock):
     """Nobody could mark `Value.put`, which is a method of the library."""
 
     def release(kind):
-        return make_class("App", {"job": field(factory=Value)}, class_body={
-            "__annotations__": {"job": Value[kind]}
-        })  # fmt: skip
+        @define
+        class App:
+            job: Value = field(factory=Value)  # type: ignore[type-arg]
+
+        App.__annotations__["job"] = Value[kind]
+        return App
 
     cluster, job = Cluster(nursery), NewJob("a", priority=5)
     ann = await cluster.start(release(Job), *NAMES)
