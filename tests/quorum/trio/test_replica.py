@@ -80,13 +80,13 @@ class NewCounter:
     numbers: list[int] = field(factory=list)
     step: int = 1
 
-    @command(name="add", added={"times": 2})
+    @command(name="add", added={"times": 3})
     def count(self, number: int, times: int = 1) -> int:
         """The renamed `add`."""
         self.total += number * times * self.step
         return self.total
 
-    @command(since=2)
+    @command(since=3)
     def stride(self, step: int) -> None:
         """Count in steps."""
         self.step = step
