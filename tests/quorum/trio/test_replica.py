@@ -84,6 +84,7 @@ class NewCounter:
     def count(self, number: int, times: int = 1) -> int:
         """The renamed `add`."""
         self.total += number * times * self.step
+        self.numbers.append(number)
         return self.total
 
     @command(since=3)
