@@ -60,7 +60,7 @@ def reader_with_open_statement_reused(patch):
 )
 def steps_of_cached_statements_counted(patch):
     """Counts on from the earlier runs of a statement, which differ between servers."""
-    patch.setattr(writer.Writer, "before_statement", lambda _self, sql: sql)
+    patch.setattr(files.Files, "reconnect", lambda _self: None)
 
 
 @broken(

@@ -462,6 +462,7 @@ class StoredSessions(Sessions):
     def load(self, clock: int, rows: Sequence[Row]) -> None:
         """Replace all sessions by saved ones, which are sorted by their last activity."""
         self._put_in_place(Image(self._limits, clock, tuple(rows)))
+        self._changed, self._dropped = {}, []
 
     def take_changes(self) -> Iterator[tuple[int, Index, Row | None]]:
         """Yield ID, last activity and row of each changed session; None for one that has ended."""

@@ -64,6 +64,10 @@ class _NoFields:
     """The state that a `Database` has in memory."""
 
 
+class MustBeAlone(Exception):
+    """The last call must be repeated alone (see `quorum.sqlite.writer`)."""
+
+
 class Calls(Replicated[Any]):
     """The part of a `DatabaseMachine` that runs the application's code."""
 
@@ -76,8 +80,8 @@ class Calls(Replicated[Any]):
         self.index: Index = 0
         self.time = 0
         """The index of the last call, and its Unix time in milliseconds."""
-        self.uncommitted: list[tuple[bytes, Index, int, int]] = []
-        """The successful commands of the open transaction."""
+        self.is_alone = False
+        """True while a command has a transaction and a new connection for itself."""
 
     def _fields_of(self, state: object) -> object:
         kind: Any = type(state)
@@ -108,28 +112,15 @@ class Calls(Replicated[Any]):
             return super()._apply(call, index, stamp)
         self._check_build(f"entry {index}")
         self.builds = self.builds.used()
-        return self._transact(call, index, stamp, self.time)
-
-    def _transact(
-        self, call: bytes, index: Index, stamp: int, time: int, *, exactly: bool = False
-    ) -> bytes | Failed | WithoutResult:
         writer = self.files.writer
         self.files.begin()
-        writer.begin_command(f"entry {index} {stamp}", time, exactly=exactly)
+        writer.begin_command(f"entry {index} {stamp}", self.time, alone=self.is_alone)
         result = super()._apply(call, index, stamp)
         problem = writer.end_command(keep=not isinstance(result, Failed))
-        must_repeat = writer.is_over_limit and not exactly
-        if not writer.in_transaction:  # SQLite has undone the earlier commands, too
-            earlier, self.uncommitted = self.uncommitted, []
-            for each in earlier:
-                self._transact(*each)
-        if must_repeat:
-            return self._transact(call, index, stamp, time, exactly=True)
-        if isinstance(result, Failed):
-            return result
-        if problem:
+        if writer.must_be_alone and not self.is_alone:
+            raise MustBeAlone
+        if problem and not isinstance(result, Failed):
             return Failed(f"NotSupportedError: {problem}")
-        self.uncommitted.append((call, index, stamp, time))
         return result
 
     # Migrations.

@@ -124,6 +124,19 @@ class Files:
             self._limit_wal()
             self.writer.run("BEGIN IMMEDIATE")
 
+    def reconnect(self) -> None:
+        """Replace the writer, which has no transaction, by one that has no history."""
+        with self._lock:
+            old = self._replace_writer()
+        old.dispose()
+
+    def _replace_writer(self) -> Writer:
+        old, self.writer = self.writer, self._connect()
+        self._checks_foreign_keys = True
+        if old.fault is not None:  # another thread has stopped it meanwhile
+            self.writer.abort()
+        return old
+
     @contextmanager
     def syncing(self) -> Iterator[None]:
         """Make all earlier commits durable, by the commit of a change in this block."""
@@ -254,8 +267,7 @@ class Files:
         with self._lock:
             self._number += 1
             self._close_idle()
-            old, self.writer = self.writer, self._connect()
-            self._checks_foreign_keys = True
+            old = self._replace_writer()
         old.dispose()
         self._delete_others()
 

@@ -31,7 +31,7 @@ from quorum.machine.sessions import StoredSessions
 from quorum.machine.state_machine import SnapshotData
 from quorum.objects.schema_in_force import SchemaInForce
 from quorum.sqlite.builds import Builds
-from quorum.sqlite.calls import Calls, bound
+from quorum.sqlite.calls import Calls, MustBeAlone, bound
 from quorum.sqlite.digest import content
 from quorum.sqlite.files import Files
 from quorum.sqlite.writer import Writer
@@ -130,9 +130,18 @@ class DatabaseMachine(StoredSessions):
     # The interface of any state machine.
 
     def apply(self, entries: Entries) -> Sequence[Any]:
-        """Apply a run of commands in one transaction."""
-        results = super().apply(entries)
-        self._commit(entries.last)
+        """Apply a run of commands in one transaction, except those that must be alone."""
+        results: list[Any] = []
+        end = entries.last + 1
+        stop, alone = end, None
+        while (first := entries.first + len(results)) < end:
+            try:
+                results += self._transact(entries.slice(first, stop), alone=first == alone)
+            except MustBeAlone:
+                alone = self._commands.index
+                stop = max(alone, first + 1)
+            else:
+                stop = stop + 1 if stop == alone else end
         return results
 
     def migrate(self, version: int) -> None:
@@ -183,6 +192,27 @@ class DatabaseMachine(StoredSessions):
         chunks = content(stack.enter_context(files.reading(is_query=False)), stack)
         return chunks if files.is_durable else b"".join(chunks)
 
+    # Transactions.
+
+    def _transact(self, entries: Entries, *, alone: bool) -> Sequence[Any]:
+        """Apply entries and commit them, or raise `MustBeAlone` and change nothing."""
+        commands = self._commands
+        before = commands.time, commands.builds, commands.schema
+        commands.is_alone = alone
+        if alone:
+            commands.files.reconnect()
+            commands.state = bound(commands.state, db=self._writer, _calls=commands)
+        try:
+            results = super().apply(entries)
+        except MustBeAlone:
+            if self._writer.in_transaction:
+                self._writer.run("ROLLBACK")
+            commands.time, commands.builds, commands.schema = before
+            self._load_sessions()
+            raise
+        self._commit(entries.last)
+        return results
+
     # Our own table.
 
     def _create(self) -> None:
@@ -217,15 +247,20 @@ class DatabaseMachine(StoredSessions):
         commands.builds = self._saved_builds = Builds.from_bytes(values[_Key.BUILDS])
         commands.in_force, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]
         commands.schema = self._saved_schema = data and SchemaInForce(data, commands.schemas)
-        rows = writer.run("SELECT -key, value FROM quorum_state WHERE key < 0 ORDER BY active")
-        self.load(values[_Key.CLOCK], [Row(key, *cbor2.loads(data)) for key, data in rows])
+        self._load_sessions()
         index: Index = values[_Key.INDEX]
         return index
+
+    def _load_sessions(self) -> None:
+        run = self._writer.run
+        ((clock,),) = run("SELECT value FROM quorum_state WHERE key = ?", _Key.CLOCK)
+        rows = run("SELECT -key, value FROM quorum_state WHERE key < 0 ORDER BY active")
+        self.load(clock, [Row(key, *cbor2.loads(data)) for key, data in rows])
 
     def _change(self, seed: str, time: int | None, change: Callable[[], object]) -> None:
         """Make a change that is no command, under the same rules. Its failure stops the server."""
         self._commands.files.begin()
-        self._writer.begin_command(seed, time, exactly=True)
+        self._writer.begin_command(seed, time, alone=True)
         change()
         if problem := self._writer.end_command(keep=True):
             raise sqlite3.NotSupportedError(problem)
@@ -248,7 +283,6 @@ class DatabaseMachine(StoredSessions):
             self._saved_builds = commands.builds
         writer.run(_SAVE_PROGRESS, index, self.clock, commands.time)
         writer.run("COMMIT")
-        self._commands.uncommitted.clear()
 
     def _set(self, key: _Key, value: object) -> None:
         self._writer.run("REPLACE INTO quorum_state VALUES (?, ?, NULL)", key, value)

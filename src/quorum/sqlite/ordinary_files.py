@@ -12,7 +12,7 @@ from quorum.core.messages import Members, SnapshotMark
 from quorum.errors import ConfigError, StorageError
 from quorum.sqlite.database import Database
 from quorum.sqlite.machine import create_state_table
-from quorum.sqlite.writer import check_foreign_keys, schema_problem
+from quorum.sqlite.rules import ROWID_RESERVED, check_foreign_keys, last_rowid_query, schema_problem
 from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import Draft
@@ -103,6 +103,8 @@ def _adopt(path: Path, kind: type[Database]) -> None:
         definitions = db.execute("SELECT sql FROM sqlite_schema WHERE type = 'table'").fetchall()
         if problem := schema_problem([sql for (sql,) in definitions], set()):
             raise sqlite3.NotSupportedError(problem)
+        if db.execute(last_rowid_query(lambda sql: db.execute(sql).fetchall())).fetchall():
+            raise sqlite3.NotSupportedError(ROWID_RESERVED)
         check_foreign_keys(db.execute("PRAGMA foreign_key_check").fetchmany(1))
         db.execute("PRAGMA auto_vacuum = FULL")  # it may have been incremental
         db.execute("DROP TABLE IF EXISTS quorum_state")  # it may be the file of a server

@@ -3,16 +3,23 @@
 Several commands share one transaction, and each has a savepoint. Servers group the commands
 differently, and restart at different times, so nothing that a command sees may depend on the
 transaction or on the connection's history. What cannot be made equal is refused.
+
+A few failures depend on both, or undo the other commands. Such a failure is no result: the command
+is repeated *alone*, in a transaction of its own on a new connection, as on every other server.
+
+- SQLite counts the steps of a cached statement across its runs, also inside virtual tables. So a
+  command that is not alone has a much lower limit.
+- `ROLLBACK TO` ends open statements if any command of the transaction has changed the schema.
+- A damaged full-text index fails in another way on a connection that has used it before.
+- SQLite reports the end of the row IDs as a full disk. Alone, each statement is checked for that.
 """
 
 from __future__ import annotations
 
 import gc
-import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import count
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -29,10 +36,19 @@ from quorum.sqlite.connection import (
     watched,
 )
 from quorum.sqlite.functions import Functions
+from quorum.sqlite.rules import (
+    ROWID_MAX,
+    ROWID_RESERVED,
+    check_foreign_keys,
+    last_rowid_query,
+    schema_problem,
+)
 
 _ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
-_ROWID_MAX: Final = 2**63 - 1
-"""After this row ID SQLite chooses random ones, or reports a full disk."""
+
+_FINAL_ONLY_ALONE: Final = frozenset(
+    {sqlite3.SQLITE_ABORT_ROLLBACK, sqlite3.SQLITE_CORRUPT_VTAB, sqlite3.SQLITE_FULL}
+)
 
 _RESERVED: Final = frozenset(
     {"quorum_state", "quorum_command", "dbstat", "sqlite_dbpage", "sqlite_stmt"}
@@ -52,8 +68,6 @@ _CHANGES_ROWS: Final = frozenset({sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 _MAY_NAME_TEMP: Final = _CHANGES_ROWS | {sqlite3.SQLITE_READ, sqlite3.SQLITE_ALTER_TABLE}
 """`ALTER TABLE` reads and updates the temporary schema, and passes a column in its place."""
 
-_DEFERRED: Final = re.compile(r"(?is)(?<!not )\bdeferrable\s+initially\s+deferred\b")
-
 
 class _WriterCursor(Cursor):
     """A cursor whose steps are counted, and whose errors cannot be hidden from the connection."""
@@ -71,9 +85,9 @@ class _WriterCursor(Cursor):
     def _start(self, method: Any, sql: str, parameters: Any) -> Any:
         writer: Any = self.connection
         self.steps = 0
-        method(self, writer.before_statement(sql), parameters)
-        if self.lastrowid == _ROWID_MAX:
-            writer.problem = f"the row ID {_ROWID_MAX} is reserved"
+        writer.before_statement()
+        method(self, sql, parameters)
+        writer.after_statement(self)
         return self
 
     fetchone = watched(sqlite3.Cursor.fetchone)
@@ -92,15 +106,16 @@ class Writer(Connection):
         """The error of this computer, after which nothing is committed any more."""
         self.problem = ""
         """The reason why the command under way must be undone, even if it succeeds."""
-        self.is_over_limit = False
-        """True if the last command was stopped because of its steps."""
+        self.must_be_alone = False
+        """True if the outcome of the last command counts only if that was alone."""
         self._functions = Functions(self._refuse)
-        self._changes_tables = self._in_migration = self._counts_exactly = False
+        self._changes_tables = self._in_migration = self._is_alone = self._is_over_limit = False
+        self._rowid_query = (-1, "")
+        """The version of the schema, and its `last_rowid_query`."""
         self._dropped: set[str] = set()
         """The tables that the statement under way drops."""
         self._running: Any = None
         self._steps_max: float = STEPS_MAX
-        self._serials = count()
         super().__init__(path, prepare, mode="rwc")
 
     def _set_up(self, prepare: Prepare) -> None:
@@ -132,15 +147,9 @@ class Writer(Connection):
             raise self.fault
         return super().run(sql, *parameters)
 
-    def begin_command(self, seed: str, time: int | None, *, exactly: bool) -> None:
-        """Begin a command in the open transaction.
-
-        SQLite counts the steps of a cached statement across its runs, so servers would stop it at
-        different points. With `exactly` no statement comes from the cache. Without, the limit is
-        lower, and a command that `is_over_limit` must be repeated with it.
-        """
-        self._begin(seed, time, STEPS_MAX if exactly else STEPS_MAX // 4)
-        self._counts_exactly = exactly
+    def begin_command(self, seed: str, time: int | None, *, alone: bool) -> None:
+        """Begin a command in the open transaction."""
+        self._begin(seed, time, STEPS_MAX if alone else STEPS_MAX // 4, alone=alone)
         self.run("SAVEPOINT quorum_command")
 
     def end_command(self, *, keep: bool) -> str:
@@ -159,7 +168,7 @@ class Writer(Connection):
     @contextmanager
     def migrating(self, seed: str, time: int, steps_max: float) -> Iterator[None]:
         """Run a migration in the open transaction, which must be rolled back if this raises."""
-        self._begin(seed, time, steps_max)
+        self._begin(seed, time, steps_max, alone=True)
         self._in_migration = True
         try:
             yield
@@ -183,25 +192,35 @@ class Writer(Connection):
         self._functions.close()
         super().dispose()
 
-    def _begin(self, seed: str, time: int | None, steps_max: float) -> None:
+    def _begin(self, seed: str, time: int | None, steps_max: float, *, alone: bool) -> None:
         self.run("REPLACE INTO quorum_state (key) VALUES (0)")  # resets `last_insert_rowid()`
         self._functions.begin(seed, time)
-        self._steps_max, self.problem, self.is_over_limit = steps_max, "", False
+        self._steps_max, self._is_alone, self.problem = steps_max, alone, ""
+        self._is_over_limit = self.must_be_alone = False
         self._begin_call()
 
     def _end(self) -> str:
         self._end_call()
-        self._running, self._counts_exactly = None, False
+        self._running = None
         if self.fault is not None:
             raise self.fault
         if not self.in_transaction:
+            self.must_be_alone = True
             return self.problem or "a ROLLBACK conflict clause or trigger has undone the command"
+        self._check_rowids()
         if self._changes_tables or self._functions.asked_for_now:
             self._changes_tables = False
             definitions = self.run("SELECT sql FROM sqlite_schema WHERE type IN ('table', 'index')")
             asked = self._functions.asked_for_now
             return self.problem or schema_problem([sql or "" for (sql,) in definitions], asked)
         return self.problem
+
+    def _check_rowids(self) -> None:
+        ((version,),) = self.run("PRAGMA schema_version")
+        if version != self._rowid_query[0]:
+            self._rowid_query = version, last_rowid_query(self.run)
+        if self.run(self._rowid_query[1]):
+            self.problem = ROWID_RESERVED
 
     def _release(self, *, keep: bool) -> None:
         if not keep:
@@ -216,10 +235,16 @@ class Writer(Connection):
 
     # For cursors.
 
-    def before_statement(self, sql: str) -> str:
-        """Return the text with which a statement is run."""
+    def before_statement(self) -> None:
+        """Forget what the last statement has done."""
         self._dropped.clear()
-        return f"/* {next(self._serials)} */ {sql}" if self._counts_exactly else sql
+
+    def after_statement(self, cursor: Cursor) -> None:
+        """Keep the command from going on after the last row ID."""
+        if cursor.lastrowid == ROWID_MAX:
+            self.problem = ROWID_RESERVED
+        elif self._is_alone and self._in_call:
+            self._check_rowids()
 
     def before_step(self, cursor: Cursor) -> None:
         """Raise if the command has caught an error after which it must not go on."""
@@ -235,12 +260,18 @@ class Writer(Connection):
     def judge(self, error: Exception) -> Exception:
         """Return the exception for the command, and remember an error of this computer."""
         code = getattr(error, "sqlite_errorcode", None)
-        if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+        if code in _FINAL_ONLY_ALONE and self._in_call and not self._is_alone:
+            self.must_be_alone, self.problem = True, "this attempt has ended, and is repeated"
+            return sqlite3.OperationalError(self.problem)
+        if code == sqlite3.SQLITE_FULL and self.run("SELECT last_insert_rowid()") == [(ROWID_MAX,)]:
+            self.problem = ROWID_RESERVED
+            return sqlite3.NotSupportedError(self.problem)
+        if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_LOCKED_VTAB):
             # We hold the write lock, so the command is in its own way, as on all other servers.
             return sqlite3.OperationalError(
                 f"{error}: fetch all rows of its other statements first"
             )
-        if code == sqlite3.SQLITE_INTERRUPT and self.is_over_limit:
+        if code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit:
             return sqlite3.OperationalError(self.problem)
         if is_local(error):
             self.fault = error
@@ -254,8 +285,9 @@ class Writer(Connection):
             return False
         self._running.steps += PROGRESS_STEPS
         if self._running.steps > self._steps_max:
-            self.is_over_limit, self.problem = True, too_many_steps(int(self._steps_max))
-        return self.is_over_limit
+            self._is_over_limit = self.must_be_alone = True
+            self.problem = too_many_steps(int(self._steps_max))
+        return self._is_over_limit
 
     def _refusal_of(
         self, action: int, first: str | None, second: str | None, schema: str | None
@@ -282,7 +314,9 @@ class Writer(Connection):
         """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
             self._changes_tables = True
+            self._rowid_query = (-1, "")  # after a rollback the same version may come again
         elif action == sqlite3.SQLITE_DROP_TABLE:
+            self._rowid_query = (-1, "")
             self._dropped.add(table)
         elif action in _CHANGES_ROWS and self._dropped and not table.startswith("sqlite_"):
             refusal = f"this DROP TABLE would change the rows of {table}: use a `@migration`"
@@ -292,26 +326,3 @@ class Writer(Connection):
     def _refuse(self, reason: str) -> NoReturn:
         self._refusal = reason
         raise ValueError(reason)
-
-
-def schema_problem(definitions: list[str], asked_for_now: set[str]) -> str:
-    """Return the reason why tables and indexes with these definitions cannot be replicated."""
-    for sql in definitions:
-        if _DEFERRED.search(sql):
-            return "foreign keys cannot be INITIALLY DEFERRED: commands share a transaction"
-        for name in sorted(asked_for_now):  # an index entry could never be found again
-            if re.search(rf"(?is)(^create (unique )?index.*|\bas\s*\([^,]*)\b{name}\s*\(", sql):
-                return (
-                    f"an index or a generated column uses {name}(), so that function cannot take "
-                    f"'now': write CURRENT_TIMESTAMP"
-                )
-    return ""
-
-
-def check_foreign_keys(violations: list[Any]) -> None:
-    """Raise `IntegrityError` if `PRAGMA foreign_key_check` has returned a row."""
-    for table, rowid, parent, _ in violations:
-        raise sqlite3.IntegrityError(
-            f"FOREIGN KEY constraint failed: row {rowid} of {table} refers to a row that {parent} "
-            f"does not have"
-        )

@@ -177,14 +177,20 @@ def test_a_restart_keeps_the_version_and_the_recorded_schema_of_the_commands(tmp
 
 @pytest.mark.parametrize("catch", [False, True])
 def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, catch):
-    """The machine raises, so its server stops. Nothing of the run is committed."""
-    machine = start(tmp_path)
-    machine._writer.run("PRAGMA max_page_count = 20")
+    """The machine raises, so its server stops. Nothing of the command is committed."""
+
+    class Small(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.execute("PRAGMA max_page_count = 20").fetchall()
+
+    machine = start(tmp_path, Small)
+    large = run(ADD("b"), "INSERT INTO codes SELECT zeroblob(1e6)", catch=catch)
     with pytest.raises(sqlite3.OperationalError, match="full"):
-        apply(machine, 1, run(ADD("a")), run("INSERT INTO codes SELECT zeroblob(1e6)", catch=catch))
+        apply(machine, 1, run(ADD("a")), large)
     machine.close()
     machine = closed(Shop)
-    assert (0, []) == (machine.open(tmp_path), names(machine))
+    assert (1, ["a"]) == (machine.open(tmp_path), names(machine))
     machine.close()
 
 

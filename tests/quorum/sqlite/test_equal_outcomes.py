@@ -1,0 +1,134 @@
+"""A command has one outcome, however a server groups it with others, and it stops no server."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from quorum import ConfigError, Failed, command, encode
+from quorum.sqlite import import_file, writer
+from quorum.testing import open_cluster
+from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, select, start
+
+LAST = 2**63 - 1
+COUNTED = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)"
+NEXT = "INSERT INTO t VALUES (NULL)"
+
+
+class Looping(Shop):
+    """Runs statements while another one is open."""
+
+    @command
+    def for_each(self, rows: str, statements: list[str]) -> None:
+        """Run the statements for each row."""
+        for _ in self.db.execute(rows):
+            self.run(statements)
+
+
+def outcomes(*commands: bytes) -> list[Any]:
+    """Return the results, which are equal for one run and for a restart after each command."""
+    together, apart = start(kind=Looping), start(kind=Looping)
+    results = list(apply(together, 1, *commands))
+    for index, each in enumerate(commands, 1):
+        assert [results[index - 1]] == apply(apart, index, each)
+        apart.restore(apart.snapshot())
+    assert together.state_digest() == apart.state_digest()
+    return results
+
+
+def test_a_savepoint_in_a_loop_works_after_another_command_has_created_a_table():
+    """SQLite would end the loop's statement, but only if both commands share a transaction."""
+    undone = ["SAVEPOINT s", "INSERT INTO codes VALUES (1)", "ROLLBACK TO s", "RELEASE s"]
+    loop = encode(Looping.for_each, "SELECT * FROM items", undone)
+    results = outcomes(run(*map(ADD, "abc"), "CREATE TABLE t (a)"), loop, run(ADD("d")))
+    assert not any(isinstance(each, Failed) for each in results)
+
+
+def test_changing_an_rtree_while_reading_it_fails_only_the_command():
+    """SQLite has a code of its own for this lock."""
+    create = "CREATE VIRTUAL TABLE r USING rtree(id, a, b)"
+    fill = "INSERT INTO r VALUES (1, 1, 2), (2, 1, 2), (3, 1, 2)"
+    loop = encode(Looping.for_each, "SELECT id FROM r WHERE a > 0", ["UPDATE r SET b = 3"])
+    assert "fetch all rows" in outcomes(run(create, fill), loop)[1].reason
+
+
+def test_a_damaged_full_text_index_fails_alike_after_a_restart():
+    """A connection that has used the index before remembers some of it."""
+    create = run("CREATE VIRTUAL TABLE f USING fts5(a)", "INSERT INTO f VALUES ('a')")
+    results = outcomes(create, run("DELETE FROM f_data"), run("SELECT * FROM f('a')"))
+    assert isinstance(results[2], Failed)
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        [f"UPDATE items SET id = {LAST}"],
+        [f"UPDATE t SET id = {LAST}", NEXT],
+        [f"UPDATE sqlite_sequence SET seq = {LAST}"],
+        [f"UPDATE sqlite_sequence SET seq = {LAST}", NEXT],
+        [f"INSERT INTO t VALUES ({LAST}), (5)"],
+        [f"INSERT INTO t VALUES ({LAST - 1}), (NULL), (NULL)"],
+        ["CREATE TABLE new (a)", f"INSERT INTO new (rowid) VALUES ({LAST}), (1)"],
+    ],
+)
+@pytest.mark.parametrize("catch", [False, True])
+def test_no_command_reaches_the_last_row_id(statements, catch):
+    """After it SQLite would choose random IDs, or report a full disk on all servers."""
+    first, last = run(COUNTED, NEXT, ADD("a")), run(NEXT, ADD("b"))
+    _, refused, later = outcomes(first, run(*statements, catch=catch), last)
+    assert f"row ID {LAST} is reserved" in refused.reason
+    assert not isinstance(later, Failed)
+
+
+def test_a_table_is_checked_although_an_undone_one_had_its_version_of_the_schema():
+    """A rollback takes SQLite's counter of changes back."""
+    undone = run("CREATE TABLE old (a)", "SELECT wrong")
+    new = run("CREATE TABLE new (a)", f"INSERT INTO new (rowid) VALUES ({LAST}), (1)")
+    assert "is reserved" in outcomes(undone, new)[1].reason
+
+
+def test_a_file_with_the_last_row_id_is_not_imported(tmp_path):
+    """Each command would be refused."""
+    with closing(sqlite3.connect(tmp_path / "file")) as db:
+        db.executescript(f"{COUNTED}; INSERT INTO t VALUES ({LAST}); DELETE FROM t")
+    with pytest.raises(ConfigError, match="is reserved"):
+        import_file(tmp_path / "file", tmp_path / "backup")
+
+
+def test_a_comment_hides_no_deferred_foreign_key():
+    """Its violation would make the commit fail on all servers."""
+    create = "CREATE TABLE t (a REFERENCES items DEFERRABLE -- why\n INITIALLY /**/ DEFERRED)"
+    assert "cannot be INITIALLY DEFERRED" in outcomes(run(create))[0].reason
+
+
+def test_the_steps_inside_a_virtual_table_do_not_depend_on_earlier_commands(monkeypatch):
+    """The table has cached statements of its own, whose steps SQLite counts across their runs."""
+    monkeypatch.setattr(writer, "STEPS_MAX", 200_000)
+    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})"
+    fill = f"{rows} INSERT INTO f SELECT 'word' FROM n".format
+    create = run("CREATE VIRTUAL TABLE f USING fts5(a)", fill(1500))
+    results = outcomes(create, *(run(fill(count)) for count in range(3000, 9000, 500)))
+    assert {False, True} == {isinstance(each, Failed) for each in results}
+
+
+def test_each_command_of_a_run_counts_once_if_several_must_be_alone():
+    """The commands between them are repeated together."""
+    machine, undone = start(), run(ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)")
+    results = apply(machine, 1, undone, run(ADD("a")), undone, undone, run(ADD("b")), undone)
+    assert [True, False, True, True, False, True] == [isinstance(it, Failed) for it in results]
+    assert ["a", "b"] == names(machine)
+    assert [[6]] == select(machine, "SELECT value FROM quorum_state WHERE key = 1")
+
+
+async def test_a_session_does_not_remember_an_attempt_that_was_undone(autojump_clock):
+    """Otherwise the repetition would be taken for a duplicate."""
+    async with open_cluster(Shop) as cluster:
+        shop = cluster.replicas["n1"]
+        await shop.do(Shop.add, "a")
+        with pytest.raises(sqlite3.IntegrityError):
+            await shop.do(Shop.run, ["INSERT OR ROLLBACK INTO items VALUES (1, 'b')"])
+        await shop.do(Shop.add, "c")
+        assert [["a", "c"]] * 3 == [each.names() for each in await cluster.settle()]
