@@ -13,6 +13,7 @@ import catalog
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, Subscription, TtlCheck
+from catalog.cluster.backup_file import save
 from catalog.cluster.requests import Info
 from catalog.extend import Delta
 from catalog.features.services.commands import RegisterNode, RegisterService
@@ -22,7 +23,7 @@ from catalog.store.transactions import batches
 from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct
 from catalog.watch.requests import WatchUpdate
-from catalog_agent.snapshots import restore, save
+from catalog_agent.snapshots import restore
 
 PER_NODE = 100
 PER_SERVICE = 10
@@ -128,7 +129,7 @@ async def measure(registry: Registry, count: int, *, runs: int) -> dict[str, flo
     result |= {"inside_p50": inside["p50_ms"], "inside_p99": inside["p99_ms"]}
     async with catalog.connect(registry.leader.address) as client:
         begun = time.perf_counter()
-        data = b"".join([piece async for piece in save(client)])
+        data = b"".join([piece async for piece in save(client.ask)])
         result |= {"save_seconds": time.perf_counter() - begun, "snapshot_mb": len(data) / 1e6}
         begun = time.perf_counter()
         await restore(client, data)

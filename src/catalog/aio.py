@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 from typing import Any, Generic, TypeVar, overload
 
 import quorum.aio
@@ -121,6 +122,14 @@ class Registry(Facade[AsyncioCallers, R]):
     def watch(self, query: Query[T]) -> AsyncioIterator[T]:
         """See `catalog.Registry.watch`."""
         return AsyncioIterator(self.callers, self.inner.watch(query))
+
+    async def backup(self, path: str | Path) -> int:
+        """See `catalog.Registry.backup`."""
+        return await self.callers.run(lambda: self.inner.backup(path), writes=False)
+
+    async def restore(self, path: str | Path) -> int:
+        """See `catalog.Registry.restore`."""
+        return await self.callers.run(lambda: self.inner.restore(path))
 
     def at(self, datacenter: str) -> Registry[Any]:
         """See `catalog.Registry.at`."""

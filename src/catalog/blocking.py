@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import Any, Generic, TypeVar, overload
 
 import quorum.blocking
@@ -136,6 +137,14 @@ class Registry(Facade[ThreadCallers, R]):
     def watch(self, query: Query[T]) -> ThreadIterator[T]:
         """See `catalog.Registry.watch`."""
         return ThreadIterator(self.callers, self.inner.watch(query))
+
+    def backup(self, path: str | Path) -> int:
+        """See `catalog.Registry.backup`."""
+        return self.callers.run(lambda: self.inner.backup(path), writes=False)
+
+    def restore(self, path: str | Path) -> int:
+        """See `catalog.Registry.restore`."""
+        return self.callers.run(lambda: self.inner.restore(path))
 
     def at(self, datacenter: str) -> Registry[Any]:
         """See `catalog.Registry.at`."""

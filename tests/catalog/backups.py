@@ -1,25 +1,16 @@
-"""Saving and restoring the state of a registry, by the kernel's requests alone."""
+"""Backups in memory. `Registry.backup` waits for a thread, during which virtual time runs on."""
 
 from __future__ import annotations
 
-from hashlib import sha256
-
+from catalog.cluster import backup_file
 from catalog.node.client import Registry
-from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
-from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
 
 
 async def save(registry: Registry) -> bytes:
-    """Return an image of the state."""
-    mark, image = await registry.ask(OpenSnapshot()), b""
-    while len(image) < mark.size:
-        image += await registry.ask(ReadSnapshot(mark.token, len(image)))
-    return image
+    """Return the contents of a backup file."""
+    return b"".join([part async for part in backup_file.save(registry.ask)])
 
 
-async def restore(registry: Registry, image: bytes) -> int:
-    """Replace the state with a small image, and return the index of that entry."""
-    assert len(image) <= SNAPSHOT_CHUNK_BYTES
-    applied = await registry.ask(RestoreChunk("backup", 0, image, sha256(image).digest()))
-    assert applied.ok, applied
-    return applied.index
+async def restore(registry: Registry, data: bytes) -> int:
+    """Replace the state with a backup, and return the index of that entry."""
+    return await backup_file.restore(registry.ask, backup_file.unpack(data).image)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from attrs import frozen
 
-from catalog import Command, Feature, Query, Table
+from catalog import AgentConfig, Command, Feature, ProtocolError, Query, Table, blocking
 from catalog.testing import open_cluster
 from tests.catalog.backups import restore, save
 
@@ -92,3 +93,20 @@ async def test_the_work_of_the_leader_runs_again(autojump_clock):
         index = await restore(node, await save(node))
         await trio.sleep(1)
         assert index == seen[-1]
+
+
+def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored(tmp_path):
+    """The library alone does it, also into another cluster. A damaged file changes nothing."""
+    file, cut = tmp_path / "leases.backup", tmp_path / "cut.backup"
+    with blocking.open_node(AgentConfig.dev(bind="127.0.0.1:0"), leasing()) as old:
+        lease = old.do(Grant("a"))
+        with blocking.connect_node(old.address) as registry:
+            assert registry.backup(str(file)) >= lease.modify_index
+    cut.write_bytes(file.read_bytes()[:-1])
+    with blocking.open_node(AgentConfig.dev(bind="127.0.0.1:0"), leasing()) as new:
+        lost = new.do(Grant("b"))
+        with pytest.raises(ProtocolError, match="should have"):
+            new.restore(cut)
+        assert (lost,) == new.read(Written(lost.modify_index))
+        index = new.restore(file)
+        assert ["a"] == [one.name for one in new.read(Written(index))]

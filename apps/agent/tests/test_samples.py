@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from catalog import AgentConfig, ProtocolError, Refused, Service
+from catalog.cluster.backup_file import save
 from catalog_agent import snapshots
 from catalog_agent.registry import open_agent
 from tests.compatibility.test_formats import LATER
@@ -55,7 +56,7 @@ async def sample() -> bytes:
         for key in ("before", "after"):
             await agent.put(key, b"value")
         await agent.acquire("lock", await agent.create_session("s1", checks=()))
-        return b"".join([part async for part in snapshots.save(agent)])
+        return b"".join([part async for part in save(agent.ask)])
 
 
 if __name__ == "__main__":

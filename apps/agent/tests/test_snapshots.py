@@ -12,8 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog import Service
+from catalog.cluster.backup_file import MARK, Saved, save
 from catalog.errors import ProtocolError
-from catalog_agent.snapshots import MARK, Saved, restore, save, unpack
+from catalog_agent.snapshots import restore, unpack
 
 IMAGE = b"the image"
 HEAD = {
@@ -84,7 +85,7 @@ async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(a
         await first.put(f"key/{number}", big)
     for _ in range(30):
         index = await first.put("counter", b"")
-    data = b"".join([piece async for piece in save(first)])
+    data = b"".join([piece async for piece in save(first.ask)])
     assert len(data) > 5 * len(big)
 
     servers = await agents.start_three(cluster="other")

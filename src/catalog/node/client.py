@@ -11,13 +11,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from functools import cached_property
+from functools import cached_property, partial
+from pathlib import Path
 from random import Random
 from typing import Any, Final, Generic, TypeVar
 
 import attrs
 import trio
 
+from catalog.cluster import backup_file
 from catalog.cluster.requests import Info, Member, Members
 from catalog.errors import Indeterminate, NoLeader, ServersNeeded, Unavailable
 from catalog.rpc.request import Consistency, Request
@@ -30,6 +32,7 @@ from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
+from quorumkit.durable_files import write_durably
 
 T = TypeVar("T")
 
@@ -140,6 +143,33 @@ class Registry(ABC):
     def _transport(self) -> Transport:
         """Carries the requests of all subscriptions."""
         return Multiplexer(self.ask, self.nursery) if self.multiplexed else Direct(self.ask)
+
+    async def backup(self, path: str | Path) -> int:
+        """Save all tables to a file on this machine; return the index of its last log entry.
+
+        The file has all writes that were acknowledged before this call, and all secrets, so only
+        its owner may read it. It replaces an existing file only when it is complete. Raises
+        `OSError`, and the errors of a read.
+        """
+        parts = [part async for part in backup_file.save(self.ask)]
+        await trio.to_thread.run_sync(
+            partial(write_durably, mode=0o600), Path(path), b"".join(parts)
+        )
+        return backup_file.index_of(parts[0])
+
+    async def restore(self, path: str | Path) -> int:
+        """Replace all tables, on all servers, with a file from `backup`; return the entry's index.
+
+        The file may come from another cluster with the same features. Nothing changes before its
+        last part has arrived. Raises `OSError`, and the errors of a write.
+
+        Raises:
+            ProtocolError: the file is not a backup, or is damaged; nothing was sent.
+            Refused: the servers cannot read its tables; nothing was restored.
+
+        """
+        saved = await trio.to_thread.run_sync(lambda: backup_file.unpack(Path(path).read_bytes()))
+        return await backup_file.restore(self.ask, saved.image)
 
     async def members(self) -> tuple[Member, ...]:
         """Return all members that the node knows by gossip, including itself, sorted by name."""

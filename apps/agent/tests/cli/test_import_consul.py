@@ -77,7 +77,7 @@ def run(answers, root, capsys):
         output, progress = capsys.readouterr()
         count = len(answers["/v1/kv/?keys"][1])
         assert not count or f"keys: {count} of {count}" in progress
-        return json.loads(output)
+        return json.loads(output) | {"status": copy.status}
 
     return run
 
@@ -90,6 +90,7 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
     omitted = [one["kind"] for one in report["omitted"]]
     assert ["intentions", "locks", "nodes", "queries", "sessions"] == omitted
     assert ["legacy" in one["why"] for one in report["failed"]] == [True]
+    assert 1 == report["status"]
     assert b"\x00\xff\x80" == (await root.get("bin/a b?ä")).value
     app = node.with_token(SECRET)
     assert f"{SECRET[:-1]}0" == (await app.ask(ResolveToken())).token.accessor
@@ -196,7 +197,7 @@ def test_a_token_that_may_not_see_everything_is_refused(answers, holder, capsys)
 
 
 async def test_a_repeated_import_names_all_that_consul_has_lost(autojump_clock, run, answers, root):
-    """It deletes none of it. The first import names nothing, not even the operator's token."""
+    """It deletes none of it, and exits with 7. The first import does not even name its token."""
     assert [] == (await run())["only_here"]
     for path in ("acl/tokens", "acl/roles", "acl/policies", "catalog/nodes", "query", "kv/?keys"):
         answers[f"/v1/{path}"] = (
@@ -205,8 +206,10 @@ async def test_a_repeated_import_names_all_that_consul_has_lost(autojump_clock, 
         )
     await root.put("born-here", b"")
 
-    lost = Counter(one["kind"] for one in (await run())["only_here"])
+    last = await run()
 
+    lost = Counter(one["kind"] for one in last["only_here"])
+    assert ([], 7) == (last["failed"], last["status"])
     assert ALL | {"tokens": 3, "keys": 5} == lost
     assert await root.get("leader") is not None
 

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
+from catalog.cluster.backup_file import save
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeleteToken, SetToken
@@ -29,7 +30,7 @@ from catalog_agent.dns.datagrams import Query
 from catalog_agent.dns.records import encode
 from catalog_agent.dns.server import DATAGRAMS_MAX, DnsServer
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.snapshots import restore, save
+from catalog_agent.snapshots import restore
 
 READER = Token("22222222-2222-2222-2222-222222222222", "dns", identities=[Identity("service", "x")])
 ADDRESSES = ("", "10.0.0.1", "10.0.0.2", "::1", "db.node.consul")
@@ -60,7 +61,7 @@ async def content(server: DnsServer, query: bytes, client: str = ""):
 
 async def snapshot_of(registry) -> bytes:
     """Return a whole snapshot."""
-    return b"".join([part async for part in save(registry)])
+    return b"".join([part async for part in save(registry.ask)])
 
 
 @pytest.fixture

@@ -29,7 +29,7 @@ from catalog.features.services.values import NodeView
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.consul import Consul, Item, open_consul
 from catalog_agent.cli.output import Table
-from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
+from catalog_agent.exit_status import DONE, FAILED, ONLY_HERE, Failure, sentence
 from catalog_agent.features.queries.requests import Queries
 from quorumkit.errors import first_error
 
@@ -49,7 +49,7 @@ async def import_consul(
     """Copy keys, external services, prepared queries, policies, roles and tokens from Consul.
 
     It changes nothing in Consul, and can be repeated. It deletes nothing here, but lists what
-    Consul does not have.
+    Consul does not have, and then exits with status 7.
 
     Args:
         source: Consul's HTTP API: HOST:PORT, or https://HOST:PORT.
@@ -71,7 +71,7 @@ async def import_consul(
                 f"{sentence(first_error(errors))}; the import is incomplete, and can be repeated"
             ) from None
     copy.show(via)
-    return FAILED if consul.failures else DONE
+    return copy.status
 
 
 @define
@@ -86,6 +86,13 @@ class Copy:
     """The numbers of items by kind."""
     _only_here: list[tuple[str, str]] = Factory(list)
     """The kind and the name of all that the registry has, and Consul has not."""
+
+    @property
+    def status(self) -> int:
+        """The exit status, which is 0 only if nothing is left for the operator to do."""
+        if self._consul.failures:
+            return FAILED
+        return ONLY_HERE if self._only_here else DONE
 
     async def run(self) -> None:
         """Copy all items, and report the progress on standard error."""

@@ -22,8 +22,7 @@ from catalog_agent.cli.output import Table, say, yes_or_no
 from catalog_agent.cli.parameters import Input, Stale, consistency
 from catalog_agent.exit_status import USAGE, Failure, sentence
 from catalog_agent.features.events.requests import Events, FireEvent
-from catalog_agent.snapshots import restore, save, unpack
-from quorumkit.durable_files import write_durably
+from catalog_agent.snapshots import count_rows, restore, unpack
 
 operator = App(name="operator", help="Inspect and manage the servers.")
 snapshot = App(name="snapshot", help="Back up and restore the whole registry.")
@@ -93,10 +92,9 @@ async def autopilot(*changes: str, via: Anywhere = ANYWHERE) -> None:
 async def save_snapshot(file: Path, /, *, via: Anywhere = ANYWHERE) -> None:
     """Save a snapshot to FILE."""
     async with via.connect() as client:
-        data = b"".join([chunk async for chunk in save(client)])
-    saved = unpack(data)
-    write_durably(file, data, mode=0o600)
-    say(f"{file}: {len(data)} bytes, up to index {saved.index}")
+        index = await client.backup(file)
+    size = (await trio.Path(file).stat()).st_size
+    say(f"{file}: {size} bytes, up to index {index}")
 
 
 @snapshot.command(name="restore")
@@ -122,7 +120,7 @@ def inspect(file: Path, /, *, via: Anywhere = ANYWHERE) -> None:
     """Verify and describe FILE, without an agent."""
     try:
         saved = unpack(file.read_bytes())
-        counts = saved.counts()
+        counts = count_rows(saved)
     except (OSError, catalog.ProtocolError) as error:
         raise Failure(f"{file}: {error}") from None
     facts = {

@@ -5,13 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from catalog.cluster.backup_file import index_of, save
 from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
 from catalog.features.acl.requests import Policies
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import Call
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response, Stream, read_headers
-from catalog_agent.snapshots import archived, index_of, restore, save
+from catalog_agent.snapshots import archived, restore
 
 SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
 """Size of an uploaded snapshot. It is checked in memory."""
@@ -20,7 +21,7 @@ UPLOAD_SECONDS_MAX: Final = 600.0
 
 async def get(call: Call) -> Response:
     """Return a snapshot, part by part; an interrupted download is not a valid gzip file."""
-    parts = save(call.catalog)
+    parts = save(call.catalog.ask)
     first = await anext(parts)  # errors up to here still become a status
     return Stream(
         parts=archived(first, parts),
