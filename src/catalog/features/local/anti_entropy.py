@@ -178,7 +178,7 @@ class AntiEntropy:
         if known == service or service.enable_tag_override:
             self._read_again = True  # the catalog's entry may have changed
         self._define(request)
-        displaced = self._displace_others(request, known)
+        displaced = self._displace_others(request, None if before.vacated else known)
         try:
             with self._tokens.registering(service.id):
                 return await self._publish(service.id)
@@ -383,6 +383,9 @@ class AntiEntropy:
                 f"nothing changed"
             )
         self._tokens.note(request.service_id, request)
+        known = self.local.registrations[request.service_id]
+        if known.vacated and known.claims:  # it runs, so it shares its port, as behind a proxy
+            self._vacate(request.service_id, None)
         for check_id in checks:
             self.report(check_id, request.status, request.output)
 

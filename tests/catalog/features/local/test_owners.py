@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import catalog
-from catalog import Service
+from catalog import Service, Status, TtlCheck
 from catalog.features.local import anti_entropy
 from catalog.features.local.owner import HOLD_PAUSE_SECONDS
 from catalog.features.local.requests import Deregister, Drain, Hold, Maintain, Register
@@ -169,6 +169,30 @@ async def test_a_service_is_critical_when_another_takes_its_address(agent, other
     await agent.ask(Register(other, owner=owner))
     await trio.sleep(0.01)
     assert left == await ports(agent)
+
+
+async def test_a_service_that_returns_to_its_address_displaces_the_one_that_had_taken_it(agent):
+    """The agent still has its old definition, with the same port."""
+    shop = Service("shop", port=1)
+    for service, owner in [(shop, "1-first"), (OLD, "2-second"), (shop, "3-third")]:
+        await agent.ask(Register(service, owner=owner))
+    await trio.sleep(0.01)
+    assert [] == await ports(agent)
+    assert (await agent.lookup("shop")).instances
+
+
+@pytest.mark.parametrize(("owner", "left"), [("1-here", [1]), ("", [])])
+async def test_a_displaced_service_returns_with_a_heartbeat_while_it_has_an_owner(
+    agent, owner, left
+):
+    """Two running applications share a port if a proxy stands before them."""
+    web = Service("web", port=1, checks=[TtlCheck(60, status=Status.PASSING)])
+    await agent.ask(Register(web, owner=owner))
+    await agent.ask(Register(Service("shop", port=1), owner="2-there"))
+    await agent.heartbeat("web")
+    await trio.sleep(1)
+    assert left == await ports(agent)
+    assert (await agent.lookup("shop")).instances
 
 
 async def test_a_token_displaces_no_service_of_another_token(agent):
