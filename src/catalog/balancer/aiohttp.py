@@ -22,7 +22,8 @@ FAILURES: Final = (
     aiohttp.ClientResponseError,  # the answer is not HTTP
 )
 REPEATED_BY_SESSION: Final = (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError)
-"""After these errors a session repeats an idempotent request, and thereby all its attempts."""
+"""After these errors a session repeats an idempotent request, and thereby all its attempts. That is
+right only if the service has one instance, which may just have closed an idle connection."""
 
 
 class Middleware:
@@ -65,7 +66,7 @@ class Middleware:
                     transports = self._connections.of(balancer, instance.address, host)
                     request.url = url.with_host(instance.host).with_port(instance.port)
                     vars(request)["send"] = partial(transports.note_and_send, send)
-                    response = await _attempt(exchange, request, handler)
+                    response = await _attempt(exchange, request, handler, transports)
                 if response is not None:
                     return response
         finally:  # an outer middleware may send the request again
@@ -88,13 +89,21 @@ class _Transports:
             self._loops[transport] = EventLoop()
         return await send(connection)
 
+    def forget(self, connection: Connection | None) -> None:
+        """Leave a connection to the caller, who uses it for another protocol, such as WebSocket."""
+        if connection is not None and connection.transport is not None:
+            self._loops.pop(connection.transport, None)
+
     def close(self) -> None:
         for transport, loop in self._loops.items():
             loop.call_soon(transport.close)
 
 
 async def _attempt(
-    exchange: Exchange, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
+    exchange: Exchange,
+    request: aiohttp.ClientRequest,
+    handler: aiohttp.ClientHandlerType,
+    transports: _Transports,
 ) -> aiohttp.ClientResponse | None:
     """Return the response, or `None` if another instance is to be tried."""
     try:
@@ -104,7 +113,8 @@ async def _attempt(
         sent = not isinstance(error, NOT_SENT)
         if exchange.retry_error(error, sent=sent):
             return None
-        if sent and request.method in IDEMPOTENT and isinstance(error, REPEATED_BY_SESSION):
+        is_repeated = request.method in IDEMPOTENT and isinstance(error, REPEATED_BY_SESSION)
+        if sent and is_repeated and not exchange.may_repeat_at_same:
             raise aiohttp.ClientConnectionError(exchange.explain()) from error
         error.add_note(exchange.explain())
         raise
@@ -114,6 +124,8 @@ async def _attempt(
     if exchange.retry_status(response.status):
         response.release()
         return None
+    if response.status == 101:
+        transports.forget(response.connection)
     if response.connection is None or response.status == 101:
         exchange.end()
     else:

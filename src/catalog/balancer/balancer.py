@@ -168,8 +168,7 @@ class Pick:
 
     async def __aenter__(self) -> Endpoint:
         while (endpoint := self._start()) is None:
-            sleep = trio.sleep if sniffio.current_async_library() == "trio" else asyncio.sleep
-            await sleep(POLL_SECONDS)
+            await pause()
         return endpoint
 
     def __exit__(
@@ -237,6 +236,11 @@ class Pick:
             f"{self._last_reason}: {reasons}"
         )
 
+    @property
+    def _usable(self) -> int:
+        """The number of addresses at which the service has a usable instance."""
+        return len(self._balancer._addresses)
+
     def _start(self) -> Endpoint | None:
         now = time.monotonic()
         self._present, self._next = self._next, None
@@ -257,6 +261,12 @@ class Pick:
             self._present = None
             self._earlier.append(attempt)
             self._balancer._end(attempt, failure, kind)
+
+
+async def pause() -> None:
+    """Sleep for `POLL_SECONDS`, with asyncio or trio."""
+    sleep = trio.sleep if sniffio.current_async_library() == "trio" else asyncio.sleep
+    await sleep(POLL_SECONDS)
 
 
 def describe(error: BaseException) -> str:

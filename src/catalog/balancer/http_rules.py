@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Final, Generic, TypeVar
@@ -36,6 +37,17 @@ class Exchange(Pick):
         name = balancer.config.key_header
         super().__init__(balancer, headers.get(name) if name else None)
         self._is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
+
+    @property
+    def is_waiting(self) -> bool:
+        """True while the service has no usable instance, and the request may still wait for one."""
+        return not self._usable and time.monotonic() < self._deadline
+
+    @property
+    def may_repeat_at_same(self) -> bool:
+        """True if the only instance may get the request once more after a broken connection."""
+        has_attempt = len(self._earlier) < self._balancer.config.attempts_max
+        return self._is_repeatable and has_attempt and self._usable == 1
 
     def retry_error(self, error: Exception, *, sent: bool) -> bool:
         """Record that the instance gave no answer; return whether to try another one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
 from functools import cache, partial
@@ -11,7 +12,7 @@ from urllib.request import getproxies, proxy_bypass_environment  # type: ignore[
 
 import anyio
 
-from catalog.balancer.balancer import Balancer
+from catalog.balancer.balancer import POLL_SECONDS, Balancer, pause
 from catalog.balancer.connection import EventLoop
 from catalog.balancer.discovery import Balancers
 from catalog.balancer.http_rules import Connections, Exchange
@@ -121,6 +122,8 @@ class SyncTransport(_Transport):
             if balancer is None:
                 return self._outside(request.url).handle_request(request)
             exchange = self._begin(balancer, request)
+            while exchange.is_waiting:  # without a slot, which other services need
+                time.sleep(POLL_SECONDS)
             with ExitStack() as slot:
                 if not self._slots.acquire(timeout=_pool_seconds(request)):
                     raise self._pool_timeout(request)
@@ -175,11 +178,10 @@ class AsyncTransport(_Transport):
             if balancer is None:
                 return await self._outside(request.url).handle_async_request(request)
             exchange = self._begin(balancer, request)
+            while exchange.is_waiting:  # without a slot, which other services need
+                await pause()
             with ExitStack() as slot:
-                with anyio.move_on_after(_pool_seconds(request)) as waiting:
-                    await self._slots.acquire()
-                if waiting.cancelled_caught:
-                    raise self._pool_timeout(request)
+                await self._acquire_slot(request)
                 slot.callback(self._slots.release)
                 response = await self._send(balancer, exchange, request)
                 if isinstance(response.stream, self.library.ByteStream):
@@ -198,6 +200,13 @@ class AsyncTransport(_Transport):
         own = (pool for pool, _ in self._connections.take_all())
         for pool in (self._direct, *self._proxied.values(), *own):
             await pool.aclose()
+
+    async def _acquire_slot(self, request: Any) -> None:
+        with suppress(anyio.WouldBlock):
+            return self._slots.acquire_nowait()
+        with anyio.move_on_after(_pool_seconds(request)):
+            return await self._slots.acquire()
+        raise self._pool_timeout(request)
 
     async def _send(self, balancer: Balancer, exchange: Exchange, request: Any) -> Any:
         while True:

@@ -232,7 +232,11 @@ class Pool:
     ) -> Attempt | str:
         """Choose another instance for a request that has failed, or return why there is none."""
         tried = {one.state for one in earlier}
-        choices = self._filter([one for one in self._usable if one not in tried], now)
+        left = [one for one in self._usable if one not in tried]
+        failed = {one.endpoint.address for one in earlier}  # several IDs may have one address
+        choices = self._filter(
+            [one for one in left if one.endpoint.address not in failed] or left, now
+        )
         self._refill(now, 0.0)
         if not choices or len(earlier) >= self.config.attempts_max:
             self._outliers.excuse([one.health for one in tried])

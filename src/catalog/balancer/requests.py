@@ -121,7 +121,10 @@ class Adapter(HTTPAdapter):
             if balancer is None:
                 return super().send(request, **options)
             proxy = select_proxy(str(request.url), options.get("proxies"))
-            options["proxies"] = {"all": proxy} if proxy and not is_environment_proxy(proxy) else {}
+            if proxy and is_environment_proxy(proxy):
+                proxy = None
+                request.headers.pop("Proxy-Authorization", None)  # a redirect adds its password
+            options["proxies"] = {"all": proxy} if proxy else {}
             in_memory = isinstance(request.body, bytes | str | None)
             exchange = Exchange(balancer, str(request.method), request.headers, in_memory=in_memory)
             while True:

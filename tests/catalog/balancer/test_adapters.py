@@ -1,26 +1,35 @@
 """All adapters follow the same rules, against small HTTP servers with scripted faults."""
 
+import asyncio
 import ssl
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+import aiohttp
 import httpx
 import httpx2
 import pytest
+import trio
+import trio.testing
 import trustme
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from benchmarks.cluster import free_ports
 from catalog import Service
 from catalog.balancer import BalancerConfig, Balancers
+from catalog.balancer.aiohttp import Middleware
 from catalog.balancer.httpx import AsyncTransport, Transport
 from tests.catalog.balancer.conftest import (
     ADAPTERS,
     ERRORS,
     PATIENCE,
+    by_aiohttp,
     by_streaming_requests,
     wait_until,
 )
@@ -53,6 +62,11 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         fault = self.server.fault
         self.server.seen.append((self.command, self.headers["Host"], self.path, body))
+        self.server.headers.append(self.headers)
+        if fault == "closes idle" and self in self.server.used:
+            self.close_connection = True
+            return
+        self.server.used.append(self)
         if fault == "frozen":
             self.rfile.read()
         if fault == "frozen" or fault in RAW_ANSWERS:
@@ -82,6 +96,7 @@ def serve():
             if tls is not None:
                 server.socket = tls.wrap_socket(server.socket, server_side=True)
             vars(server).update(name=name, fault=fault, seen=[], opened=[], closed=[])
+            vars(server).update(headers=[], used=[])
             threading.Thread(target=server.serve_forever, args=[0.01]).start()
             stack.callback(server.shutdown)
             return server
@@ -208,6 +223,15 @@ def test_a_request_that_crashes_every_instance_has_three_attempts(adapter, balan
     assert (3, "") == (sum(len(one.seen) for one in servers), ejected(balancers))
 
 
+def test_aiohttp_still_repeats_a_request_whose_idle_connection_was_closed(balancers, provide):
+    """It does so without the middleware, and no other instance could take the request."""
+    provide("a", "closes idle")
+    with by_aiohttp(balancers, PATIENCE) as send:
+        assert [200, 200, "error"] == [
+            outcome(send, method, "http://web/") for method in ("GET", "GET", "POST")
+        ]
+
+
 def test_an_error_says_why_the_request_is_not_repeated(adapter, balancers, provide):
     """It names the service, the reason, and what happened at the instance."""
     provide("a", "silence")
@@ -227,6 +251,16 @@ def test_the_proxy_of_the_environment_is_for_other_hosts(
     urls = ["web", f"localhost:{a.server_port}", f"127.0.0.1:{a.server_port}"]
     with adapter(balancers) as send:
         assert ["a", "a", "proxy"] == [send("GET", f"http://{url}/")[1] for url in urls]
+
+
+def test_no_instance_gets_the_password_of_the_proxy(adapter, balancers, provide, monkeypatch):
+    """The library requests adds it to a request that follows a redirect."""
+    a = provide("a")
+    monkeypatch.setenv("HTTP_PROXY", "http://ann:secret@127.0.0.1:1")
+    with adapter(balancers) as send:
+        send("GET", "http://web/old")
+
+    assert [None, None] == [one["Proxy-Authorization"] for one in a.headers]
 
 
 def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, provide, serve):
@@ -261,6 +295,58 @@ def test_a_response_outlasts_its_instance(agent, balancers, provide):
             wait_until(lambda: not balancers["web"].statistics())
             assert a.name.encode() == response.read()
         wait_until(lambda: a.closed)
+
+
+def test_a_websocket_outlasts_the_draining_of_its_instance(agent, balancers):
+    """Its connection belongs to the caller, and is not idle."""
+
+    async def echo(request):
+        await (socket := web.WebSocketResponse()).prepare(request)
+        await socket.send_str(await socket.receive_str())
+        return socket
+
+    async def talk():
+        async with (
+            RawTestServer(echo) as server,
+            aiohttp.ClientSession(middlewares=[Middleware(balancers)]) as session,
+        ):
+            agent.register(Service("web", port=server.port or 0))
+            async with session.ws_connect("http://web/") as socket:
+                agent.drain("web")
+                await asyncio.to_thread(
+                    wait_until, lambda: balancers["web"].statistics()[0].endpoint.problem
+                )
+                await socket.send_str("hello")
+                return await socket.receive_str()
+
+    assert "hello" == asyncio.run(talk())
+
+
+def test_a_request_that_waits_for_an_instance_holds_up_no_other_service(agent, balancers, provide):
+    """It takes none of the connections that the limit of httpx permits."""
+    a = provide("a")
+    transport = Transport(balancers, limits=httpx.Limits(max_connections=1))
+    http = httpx.Client(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0))
+    with http, ThreadPoolExecutor() as threads:
+        waiting = threads.submit(http.get, "http://late/")
+        try:
+            wait_until(lambda: not balancers["late"].outage)
+            assert http.get("http://web/").is_success
+        finally:
+            agent.register(Service("late", port=a.server_port))
+        assert waiting.result().is_success
+
+
+async def test_a_task_that_waits_for_an_instance_holds_up_no_other_service(balancers, provide):
+    """A free connection is taken even if the timeout for the pool is 0."""
+    provide("a")
+    transport = AsyncTransport(balancers, limits=httpx.Limits(max_connections=1))
+    http = httpx.AsyncClient(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0))
+    async with http, trio.open_nursery() as nursery:
+        nursery.start_soon(http.get, "http://late/")
+        await trio.testing.wait_all_tasks_blocked()
+        assert (await http.get("http://web/")).is_success
+        nursery.cancel_scope.cancel()
 
 
 def test_the_limit_of_httpx_is_for_all_instances_together(balancers, provide):

@@ -231,6 +231,16 @@ def test_requests_that_were_in_flight_do_not_change_an_ejection():
     assert {"a", "b"} == set(send(pool, 20, now=2.0))
 
 
+def test_a_retry_goes_to_another_address():
+    """The workers of one server may each have registered an ID of their own."""
+    pool = pool_of(*"abcdefgh", Endpoint("other", "10.0.0.2", 80))
+    attempts = [pool.start(now=0) for _ in range(20)]
+
+    retries = [pool.retry([one], now=0) for one in attempts if one.endpoint.name != "other"]
+
+    assert {"other"} == {one.endpoint.name for one in retries}
+
+
 def test_nearer_instances_come_first():
     """Then the distant ones of this data centre, then the other data centres in their order."""
     order = [
