@@ -146,7 +146,7 @@ class Requests:
     async def serve(self, network: Network, random: Random) -> None:
         """Answer requests until cancelled."""
         config = self._membership.config
-        servers = self._membership.route(lambda: self._state, random)
+        servers = self._membership.route(lambda: self._state, network.connections, random)
         handlers = handlers_of(self._membership, self)
         dispatcher = Dispatcher(config.datacenter, handlers, servers=servers, wan=NoDatacenters())
         await network.serve(dispatcher.answer, [*handlers, *answered_by(Autopilot)])

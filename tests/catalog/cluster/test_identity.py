@@ -81,7 +81,7 @@ async def test_another_cluster_at_a_remembered_address_disturbs_neither_side(
     client = await agents.start("c", join=[server.address], data_dir=tmp_path)
 
     async def is_saved() -> bool:
-        return (tmp_path / "members.json").exists()
+        return bool((tmp_path / "members.json").exists())
 
     await eventually(is_saved)
     await agents.crash("c")

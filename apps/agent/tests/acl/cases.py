@@ -59,7 +59,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
 KEY = '{"Key":"AAAAAAAAAAAAAAAAAAAAAA=="}'
 ENDPOINTS = {
     OPEN: """GET status/leader; GET status/peers; GET catalog/datacenters; GET agent/version;
-        GET coordinate/datacenters; GET agent/members?wan; PUT acl/bootstrap""",
+        GET status/ready; GET coordinate/datacenters; GET agent/members?wan; PUT acl/bootstrap""",
     "": f"""GET kv/?recurse; GET kv/ka/?keys&separator=/; GET session/info/{ID}; GET session/list;
         GET session/node/node-x; GET catalog/nodes; GET catalog/services; GET catalog/service/sv-a;
         GET catalog/connect/sv-a; GET catalog/node/node-x; GET catalog/node-services/node-x;

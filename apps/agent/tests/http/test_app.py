@@ -285,9 +285,9 @@ async def test_the_probe_of_the_kubernetes_manifest_is_the_servers_readiness(web
     """A read would also succeed at a server whose vote does not count."""
     manifest = (Path(__file__).parents[2] / "deploy" / "kubernetes.yaml").read_text()
     assert "httpGet: {path: /v1/status/ready," in manifest
-    await web.get("/v1/catalog/nodes")
-    assert 200 == (await web.get("/v1/status/ready")).status_code
+    await web.get("catalog/nodes")
+    assert 200 == (await web.get("status/ready")).status_code
 
     monkeypatch.setattr("quorum.core.extensions.readiness.vote_counts", lambda _state: False)
-    response = await web.get("/v1/status/ready")
+    response = await web.get("status/ready")
     assert (503, "its vote does not count yet") == (response.status_code, response.json()["Why"])

@@ -22,7 +22,7 @@ import catalog
 from catalog.cluster.requests import Info
 from catalog.config import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
-from catalog_agent.cli.parameters import Addresses
+from catalog_agent.cli.parameters import Agents
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
@@ -56,7 +56,7 @@ class Local:
 
     """
 
-    agent: Addresses | None = None
+    agent: Agents | None = None
     config: Path | None = None
     tls_ca: Path | None = None
     tls_cert: Path | None = None

@@ -41,9 +41,14 @@ def _addresses(text: str) -> str:
     return ",".join(map(_address, address_list(text) or [text]))
 
 
-def _seeds(_: type, tokens: Sequence[Token]) -> tuple[str, ...]:
-    texts = [text for token in tokens for text in address_list(token.value) or [token.value]]
-    return tuple(text if is_srv_name(text) else _address(text) for text in texts)
+def _address_lists(parse: Callable[[str], str]) -> Parameter:
+    """Declare a flag that may be repeated, each time with one address or several with commas."""
+
+    def convert(_: type, tokens: Sequence[Token]) -> tuple[str, ...]:
+        lists = (address_list(token.value) or [token.value] for token in tokens)
+        return tuple(parse(text) for texts in lists for text in texts)
+
+    return Parameter(converter=convert, metavar="HOST:PORT")
 
 
 def _pair(text: str) -> str:
@@ -89,10 +94,12 @@ Address: TypeAlias = Annotated[str, _one(_address, "HOST:PORT")]
 AddressOrSocket: TypeAlias = Annotated[
     str, _one(lambda text: text if text.startswith(UNIX) else _address(text), "HOST:PORT")
 ]
-Addresses: TypeAlias = Annotated[tuple[str, ...], _many(_address, "HOST:PORT")]
-Addresses: TypeAlias = Annotated[str, _one(_addresses, "HOST:PORT")]
+Agents: TypeAlias = Annotated[str, _one(_addresses, "HOST:PORT")]
 """One address, or several with commas."""
-Seeds: TypeAlias = Annotated[tuple[str, ...], Parameter(converter=_seeds, metavar="HOST:PORT")]
+Addresses: TypeAlias = Annotated[tuple[str, ...], _address_lists(_address)]
+Seeds: TypeAlias = Annotated[
+    tuple[str, ...], _address_lists(lambda text: text if is_srv_name(text) else _address(text))
+]
 Pairs: TypeAlias = Annotated[tuple[str, ...], _many(_pair, "KEY=VALUE")]
 Names: TypeAlias = Annotated[tuple[str, ...], _many(str, "NAME")]
 Input: TypeAlias = Annotated[str, Parameter(allow_leading_hyphen=True, validator=_check_no_flag)]
