@@ -13,9 +13,8 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from io import TextIOWrapper
-from math import inf
 from pathlib import Path
-from threading import Lock
+from threading import TIMEOUT_MAX, Lock
 from time import monotonic
 from typing import Final, Generic, TypeVar
 
@@ -278,7 +277,7 @@ def acquire(lock: Lock, seconds: float) -> bool:
         while (seconds := deadline - monotonic()) > _INTERRUPT_SECONDS:
             if lock.acquire(timeout=_INTERRUPT_SECONDS):
                 return True
-    return lock.acquire() if seconds == inf else lock.acquire(timeout=max(0.0, seconds))
+    return lock.acquire() if seconds > TIMEOUT_MAX else lock.acquire(timeout=max(0.0, seconds))
 
 
 def end_process_group(pid: int, *, force: bool) -> None:

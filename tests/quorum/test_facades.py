@@ -484,3 +484,21 @@ def test_other_asyncio_loops_get_their_results():
             return [await asyncio.to_thread(asyncio.run, use(lock)) for _ in range(2)]
 
     assert asyncio.run(main()) == [False, False]
+
+
+def test_what_has_ended_with_its_loop_can_be_closed():
+    """The end of `asyncio.run` has closed it already."""
+    asyncio.run(asyncio.run(aio.connect("127.0.0.1:1").open()).close())
+
+
+def test_a_thread_may_wait_longer_than_the_system_can_count():
+    """Programs write `sys.maxsize` for never."""
+    with blocking.fail_after(sys.maxsize), blocking.connect("127.0.0.1:1"):
+        pass
+
+
+@pytest.mark.parametrize("timeout", [None, "5", 0, float("nan")])
+def test_an_invalid_timeout_is_refused_before_the_first_call(timeout):
+    """It may come from an environment variable."""
+    with pytest.raises(quorum.ConfigError, match="timeout is"):
+        blocking.connect("127.0.0.1:1", timeout=timeout).open()

@@ -11,6 +11,7 @@ from tests.sabotage.rows import Named, broken
 
 TYPES = "tests/quorum/objects/test_application_types.py::"
 SLOW = "tests/quorum/trio/test_slow_calls.py::"
+CLIENT = "tests/quorum/trio/test_client.py::"
 SIZES = "tests/quorum/batteries/test_sizes.py::"
 
 
@@ -30,6 +31,18 @@ def secret_has_no_size(patch):
 def default_has_no_size(patch):
     """A queue relies on the estimate, which leaves defaults out."""
     patch.setattr(containers, "size_in_result", sizes.size_of)
+
+
+@broken(Named(CLIENT + "test_a_client_without_the_type_arguments_gets_no_other_values"))
+def untyped_client_served(patch):
+    """A client that does not know the class of the items gets their encodings."""
+    patch.setattr(Command, "check_untyped_client", lambda _: None)
+
+
+@broken(Named(CLIENT + "test_a_client_of_another_release_gets_no_converted_results"))
+def client_converts_result(patch):
+    """A client converts a result as its own annotation says."""
+    patch.setattr(Command, "client_result", Command.decode_result)
 
 
 @broken(Named(SLOW + "test_slow_calls_outlast_the_inner_timeouts_and_each_other"))

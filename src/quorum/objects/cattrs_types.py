@@ -186,6 +186,11 @@ def _is_alias(kind: Any) -> bool:
 
 def _choice(plain: Any, kind: Any) -> Any:
     """Return a member of an enum or a `Literal`. An answer may have an unknown one."""
+    if isinstance(plain, list) and isinstance(kind, EnumType):  # a tuple is decoded as a list
+        members: Any = kind
+        for member in members:
+            if cbor2.dumps(CONVERTER.unstructure(member)) == cbor2.dumps(plain):
+                return member
     try:
         return _CHOICES.structure(plain, kind)
     except (ValueError, KeyError, CattrsError) as error:

@@ -31,7 +31,7 @@ import cbor2
 from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.conversion import TYPES_ADVICE, Form
+from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
@@ -148,6 +148,12 @@ class Command:
     def _result(self) -> Form:
         return self._form("return")
 
+    @cached_property
+    def _result_variables(self) -> set[Any]:
+        """The type variables in the annotation of the result."""
+        kind = get_type_hints(self.method).get("return")
+        return {kind} if isinstance(kind, TypeVar) else set(getattr(kind, "__parameters__", ()))
+
     @property
     def is_internal(self) -> bool:
         """True for the library's own commands, which a new cluster applies before it has begun."""
@@ -188,9 +194,13 @@ class Command:
         return cbor2.dumps([self.name_at(path), self.plain_arguments(version, args, kwargs)])
 
     def encode_request(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        """Encode a client's call, with the schema that a server of an older release needs."""
+        """Encode a client's call, with the schema that a server of an older release needs.
+
+        A fourth value says that the client lacks type arguments; see `check_untyped_client`.
+        """
         plain = self.plain_arguments(self.version, args, kwargs)
-        return cbor2.dumps([self.name_at(path), plain, self.arguments_schema.encoded])
+        call = [self.name_at(path), plain, self.arguments_schema.encoded]
+        return cbor2.dumps([*call, True] if self._result_variables - self._held.keys() else call)
 
     def name_at(self, path: Path) -> str:
         """Return the name in the log, if this is a command of the part at this path."""
@@ -260,7 +270,35 @@ class Command:
                 f"{error!r:.200}: correct the annotation, or the method"
             ) from error
 
+    def client_result(self, data: bytes) -> Any:
+        """Decode a result that a server of another release may have made, with another type.
+
+        Raise TypeError if it does not match the annotation here, as None does not match `str`.
+        """
+        plain, form = loads_with_tuples(data), self._result
+        if form.is_plain(plain):
+            return plain
+        try:
+            result = read_answer(plain, form.typed, lambda: self.result_schema)
+            check_same_types(plain, loads_with_tuples(dumps_with_tuples(form.plain(result))))
+        except Exception as error:
+            raise TypeError(
+                f"its result does not match the annotation of {self} here, {error!r:.200}: use "
+                f"the same class as the servers"
+            ) from error
+        return result
+
     # The state machine's side.
+
+    def check_untyped_client(self) -> None:
+        """Raise TypeError if a client without the type arguments would get another result."""
+        for variable, kind in self._held.items():
+            if variable in self._result_variables and not needs_no_type(kind):
+                raise TypeError(
+                    f"{self} returns values of {kind!r:.100}, which this client cannot know; "
+                    f"nothing was written: pass the type of the whole object to `connect`, as in "
+                    f"`connect(servers, Queue[Job])` or `connect(servers, App)`"
+                )
 
     def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
         """Decode the arguments that `encode_request` has encoded, in any release."""

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from decimal import Decimal
 from types import NoneType
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeVar, get_args, get_origin
 
 import cbor2
 
 from quorum.errors import ConfigError
 from quorum.objects.cattrs_types import CONVERTER, Converter, add_custom_type
 from quorum.objects.custom_types import CUSTOM_TYPES, CustomType
+from quorum.objects.object_graph import SCALARS
 from quorum.objects.pydantic_models import is_model
+from quorum.objects.records import field_hints, is_typeddict
+from quorum.objects.unions import NATIVE_TYPES, members_of, wrappers_of
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -19,6 +23,8 @@ T = TypeVar("T")
 _PLAIN_TYPES: Final = {int, float, bool, bytes}
 """Types whose values always survive a round trip unchanged."""
 
+_SELF_DESCRIBING: Final = {*SCALARS, *NATIVE_TYPES, Decimal, list, dict, Any, object}
+"""Types that are stored as CBOR itself would store them."""
 
 TYPES_ADVICE: Final = (
     "use numbers, text, bytes, containers, enums, dates, times, UUIDs, IP addresses, and attrs "
@@ -54,6 +60,41 @@ class Form:
         if self.is_plain(value):
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
+
+
+def needs_no_type(kind: Any) -> bool:
+    """Return whether the values of a type are decoded correctly without their annotation."""
+
+    def is_plain(member: Any, outer: tuple[Any, ...]) -> bool:
+        origin, parts = get_origin(member) or member, get_args(member)
+        if origin is Literal:
+            return SCALARS.issuperset(map(type, parts))
+        if is_typeddict(origin):
+            parts = tuple(field_hints(origin).values())
+        elif origin not in _SELF_DESCRIBING and not isinstance(origin, TypeVar):
+            return False
+        return member in outer or all(are_plain(part, (*outer, member)) for part in parts)
+
+    def are_plain(union: Any, outer: tuple[Any, ...]) -> bool:
+        members = members_of(union)
+        return not wrappers_of(members) and all(is_plain(each, outer) for each in members)
+
+    return are_plain(kind, ())
+
+
+def check_same_types(sent: Any, kept: Any) -> None:
+    """Raise TypeError if a scalar of a plain value has another type in its copy.
+
+    Fields that only one of them has are ignored, because another release may have added them.
+    """
+    if isinstance(sent, dict) and isinstance(kept, dict):
+        for key in sent.keys() & kept.keys():
+            check_same_types(sent[key], kept[key])
+    elif isinstance(sent, list | tuple) and isinstance(kept, list | tuple):
+        for one, other in zip(sent, kept, strict=False):
+            check_same_types(one, other)
+    elif type(sent) is not type(kept):
+        raise TypeError(f"{sent!r:.50} would arrive as {kept!r:.50}")
 
 
 def register_type(

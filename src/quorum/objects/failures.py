@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from operator import attrgetter
-from types import new_class
+from types import MemberDescriptorType, new_class
 from typing import Any, Final
 
 import cbor2
@@ -35,7 +35,7 @@ _MISLEADING: Final = (QuorumError, StopIteration, StopAsyncIteration, BaseExcept
 
 def failure_of(error: Exception) -> Failed:
     """Return the result of a method that has raised this exception; raise it if it is local."""
-    return Failed(describe(error), details_of(error))
+    return Failed(describe(error).encode(errors="replace").decode(), details_of(error))
 
 
 def details_of(error: Exception) -> bytes:
@@ -44,9 +44,21 @@ def details_of(error: Exception) -> bytes:
     own: Any = type(error)
     names = (*vars(error), *(field_names(own) or ()))
     attributes = {name: getattr(error, name, None) for name in names if not name.startswith("__")}
+    attributes |= _slots(error)
     args = error.args if all(map(_arrives, error.args)) else ()
     kept = {name: value for name, value in attributes.items() if _arrives(value)}
     return cbor2.dumps([classes, args, kept], encoders=_ENCODERS)
+
+
+def _slots(error: Exception) -> dict[str, Any]:
+    """Return the attributes in `__slots__`, and those of classes written in C, if they are set."""
+    return {
+        name: value
+        for kind in type(error).__mro__
+        for name, slot in vars(kind).items()
+        if isinstance(slot, MemberDescriptorType) and not name.startswith("__")
+        if (value := getattr(error, name, None)) is not None
+    }
 
 
 def as_own_type(failed: CommandFailed) -> CommandFailed:

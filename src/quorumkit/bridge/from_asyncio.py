@@ -211,6 +211,8 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         """End what `open` began, and raise its error if it failed. Further calls have no effect."""
         if self._holder is None:
             raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
+        if self._holder.cancelled():  # with its loop, as at the end of `asyncio.run`
+            return
         is_first = not self._closing.is_set()
         self._closing.set()
         try:

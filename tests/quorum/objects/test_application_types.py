@@ -6,6 +6,7 @@ import sys
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
 from decimal import Decimal, localcontext
+from enum import Enum
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_interface, ip_network
 from types import GenericAlias
 from typing import Annotated, Any, Generic, Literal, TypeVar
@@ -41,6 +42,7 @@ from quorum.core.messages import Entries
 from quorum.machine.state_machine import succeeded
 from quorum.objects.cattrs_types import CONVERTER
 from quorum.objects.commands import NotUpgraded, command_of
+from quorum.objects.conversion import needs_no_type
 from quorum.objects.unions import union_hooks
 from quorum.testing import check_upgrade
 
@@ -77,6 +79,11 @@ class OldSeat:
 class Seat:
     row: int
     deck: int = 0
+
+
+class Paper(Enum):
+    A4 = (210, 297)
+    A5 = (148, 210)
 
 
 class Item(BaseModel):
@@ -162,6 +169,8 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
     ("kind", "value"),
     [
         (UUID, ID),
+        (Paper, Paper.A4),
+        (dict[Paper, Paper | None], {Paper.A4: Paper.A5}),
         *((Decimal, Decimal(text)) for text in DECIMALS),
         (timedelta, timedelta(days=-99999, microseconds=1)),
         (time, time(1, 2, 3, 4, UTC, fold=1)),
@@ -413,3 +422,21 @@ def test_pydantic_is_not_imported():
     """It is no dependency."""
     code = "import sys, quorum.objects.cattrs_types; assert 'pydantic' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_enough"),
+    [
+        (int | str | None, True),
+        (dict[str, list[Decimal]], True),
+        (Any, True),
+        (list[datetime], False),
+        (tuple[int, int], False),
+        (set[str], False),
+        (list[int] | dict[str, int], False),
+    ],
+    ids=str,
+)
+def test_only_plain_values_can_be_decoded_without_their_type(kind, is_enough):
+    """A client that was not told the type arguments of a generic class may receive these."""
+    assert needs_no_type(kind) is is_enough

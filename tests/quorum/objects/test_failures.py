@@ -153,3 +153,22 @@ def test_an_exception_leaves_a_worker_process_with_its_class():
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         error = pool.submit(fail_in_a_worker).exception()
     assert (type(error).__name__, error.args) == ("ReadError", ("empty",))
+
+
+class Slotted(Exception):
+    __slots__ = ("code",)
+
+
+def test_attributes_outside_the_dict_arrive():
+    """They are in slots, or belong to a class that is written in C."""
+    slotted = Slotted()
+    slotted.code = 3
+    undecodable = at_caller(UnicodeDecodeError("utf-8", b"a\xff", 1, 2, "invalid start byte"))
+
+    assert pickle.loads(pickle.dumps(at_caller(slotted))).code == 3
+    assert (undecodable.start, undecodable.reason) == (1, "invalid start byte")
+
+
+def test_an_exception_whose_text_is_not_unicode_keeps_its_class():
+    """Python decodes a file name that is not UTF-8 into such a text."""
+    assert isinstance(at_caller(ValueError("caf\udce9")), ValueError)

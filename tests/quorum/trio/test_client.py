@@ -92,6 +92,41 @@ async def test_exceptions_reach_a_client_as_their_own_class(servers):
             await client.read(App.inverse)
 
 
+async def test_a_client_without_the_type_arguments_gets_no_other_values(servers):
+    """It would get a dict in place of a job. The server refuses before it removes the job."""
+    await servers.start("a")
+    await servers.replicas["a"].part(lambda app: app.jobs).do(Dict.put, (1, 2), Job(3))
+    async with quorum.connect([servers.at["a"]]) as client:
+        jobs = client.part(lambda app: app.jobs)
+        for call, method in ((jobs.read, Dict.get), (jobs.do, Dict.pop)):
+            with pytest.raises(TypeError, match="pass the type of the whole object"):
+                await call(method, [1, 2])
+        assert await jobs.read(Dict.__len__) == 1
+        numbers = client.part(lambda app: app.queue)
+        for other in (19.99, "5", None):
+            with pytest.raises(TypeError, match="nothing was written"):
+                await numbers.do(Queue.put, other)
+        assert await numbers.do(Queue.take) == []
+
+
+async def test_a_client_of_another_release_gets_no_converted_results(servers):
+    """Its annotations would turn None into "None", and 0.5 into 0."""
+
+    class Older:
+        @command
+        def divide(self, by: int) -> str: ...
+
+        def inverse(self) -> int: ...
+
+    await servers.start("a")
+    async with quorum.connect([servers.at["a"]]) as client:
+        await client.do(App.add, 4)
+        with pytest.raises(quorum.AppliedWithoutResult, match="None would arrive as 'None'"):
+            await client.do(Older.divide, 2)
+        with pytest.raises(TypeError, match=r"0\.5 would arrive as 0"):
+            await client.read(Older.inverse)
+
+
 async def test_a_client_upgrades_the_cluster(servers):
     """A follower accepts the request, too."""
     await servers.start("abc")

@@ -20,8 +20,10 @@ from attrs import frozen
 from quorum.codec import unpack_mark
 from quorum.core.messages import Index, Members, NodeId, Term
 from quorum.errors import (
+    AppliedWithoutResult,
     ClusterRecovered,
     CommandFailed,
+    ConfigError,
     Indeterminate,
     ProposalError,
     ProtocolError,
@@ -105,7 +107,10 @@ class Client:
             answer = await self._calls.session.propose(request, patient=self._patient)
         except CommandFailed as failed:
             raise as_own_type(failed) from None
-        result: R = known.decode_result(answer)
+        try:
+            result: R = known.client_result(answer)
+        except TypeError as error:
+            raise AppliedWithoutResult(f"{known} was applied, but {error}") from error
         return result
 
     async def do_or_undo(
@@ -255,7 +260,7 @@ class _Watch(AsyncIterator[R], Generic[R]):
             except CommandFailed as failed:
                 raise as_own_type(failed) from None
         self._seen = protocol.digest(answer)
-        result: R = self._query.decode_result(answer)
+        result: R = self._query.client_result(answer)
         return result
 
     async def _poll(self) -> Any:
@@ -326,15 +331,18 @@ async def connect(
         servers: `host:port` of one or more servers, as in their `TcpLinks`. With TLS write
             `name=host:port`, unless the server's certificate contains the host name.
         state_type: the type of the replicated object. It is needed only if generic classes contain
-            more than plain values, as `Dict[str, Job]` does.
+            more than plain values, as `Dict[str, Job]` does. Without it, calls that take or return
+            such values raise TypeError.
         tls: the client's certificate. It must name a member, or one of the servers' `Tls.clients`.
         timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
 
     Raises:
-        ConfigError: there is no address, or one is invalid.
+        ConfigError: there is no address, or an address or the timeout is invalid.
 
     """
     require_trio("quorum")
+    if not (isinstance(timeout, int | float) and timeout > 0):
+        raise ConfigError(f"timeout is {timeout!r}, must be above 0 s; `math.inf` means never")
     servers = list(address_list(servers))
     again = partial(connect, servers, state_type, tls=tls, timeout=timeout)
     async with shielded_tasks() as nursery:

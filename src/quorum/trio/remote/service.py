@@ -174,16 +174,20 @@ class Service:
         machine = self._machine
         if parse(envelope)[0] is not Request.COMMAND:
             return envelope
-        name, plain, schema = _decode_call(envelope[HEADER_BYTES:])
+        name, plain, schema, is_untyped = _decode_call(envelope[HEADER_BYTES:])
         path, command = machine.find_by_name(name)
+        if is_untyped:
+            command.check_untyped_client()
         arguments = _convert(name, partial(command.client_arguments, plain, schema))
         call = await encode_call(machine, self._server.read_barrier, path, command, (), arguments)
         return envelope[:HEADER_BYTES] + call
 
     async def _read(self, call: bytes, seen: bytes, seconds: float, read_id: bytes) -> bytes | None:
         """Return the query's answer once its digest is not `seen`; None after `seconds`."""
-        name, plain, schema = _decode_call(call)
+        name, plain, schema, is_untyped = _decode_call(call)
         path, query = find_query(self._machine, name)
+        if is_untyped:
+            query.check_untyped_client()
         arguments = _convert(name, partial(query.client_arguments, plain, schema), MachineTooOld)
 
         def ask(state: Any) -> bytes:
@@ -262,13 +266,15 @@ class Service:
         return await server.replace_member(old, new, address)
 
 
-def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None]:
-    """Return the name and the arguments of a call, and the client's schema for them."""
+def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None, bool]:
+    """Return a call's name, arguments and their schema, and whether the client lacks types."""
     match _convert("the call", partial(cbor2.loads, data)):
         case [str(name), dict(arguments)]:
-            return name, arguments, None
+            return name, arguments, None, False
         case [str(name), dict(arguments), bytes(schema)]:
-            return name, arguments, schema
+            return name, arguments, schema, False
+        case [str(name), dict(arguments), bytes(schema), True]:
+            return name, arguments, schema, True
         case _:
             raise TypeError("a call consists of a name and arguments; nothing was written")
 
