@@ -4,10 +4,12 @@ Builds differ in functions, rounding and options. So the build is a part of the 
 
 1. A server announces its build in the log when it starts, unless that one is in force. A build is
    in force once a majority of the voters has announced it.
-2. A server with another build proposes no command, and stops before it would apply one.
+2. A server with another build answers no query, proposes no command, and stops before it would
+   apply one.
 3. `Database.pause_writes` keeps all servers from proposing, until the next majority. So a server
    that is restarted with a new build meanwhile has missed no command.
 4. After a change of the build each server drops its log, so that others get a snapshot instead.
+5. A server that opens the file of another build computes the entries of its indexes again.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from logging import WARNING
 from math import inf
+from random import Random
 from time import time_ns
 from typing import Any, Final, TypeVar
 
@@ -30,6 +31,7 @@ from quorum.sqlite.builds import GUIDE, Builds, own_build
 from quorum.sqlite.connection import STEPS_MAX
 from quorum.sqlite.files import Files
 from quorum.trio.replica import Replica
+from quorum.trio.retry import retry
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -76,7 +78,7 @@ class Calls(Replicated[Any]):
 
     def __init__(self, state: object, call_bytes_max: float) -> None:
         super().__init__(state, call_bytes_max=call_bytes_max - _DATED.size)
-        self.builds, self._build = Builds(), own_build()
+        self.builds, self.build = Builds(), own_build()
         self.index: Index = 0
         self.time = 0
         """The index of the last call, and its Unix time in milliseconds."""
@@ -90,7 +92,9 @@ class Calls(Replicated[Any]):
         return _NoFields()
 
     def look(self, question: Callable[[Any], R]) -> R:
-        """Call a query with a connection of its own."""
+        """Call a query with a connection of its own. While writes are paused, any build may."""
+        if not self.builds.is_paused and (obstacle := self._obstacle):
+            raise Unavailable(f"{obstacle}: ask another server, or {GUIDE}")
         with self.files.reading() as reader:
             return question(bound(self.state, db=reader))
 
@@ -160,12 +164,12 @@ class Calls(Replicated[Any]):
 
     @property
     def _obstacle(self) -> str:
-        return self.builds.obstacle(self._build)
+        return self.builds.obstacle(self.build)
 
     def _check_build(self, what: str) -> None:
-        if self.builds.in_force not in ("", self._build):
+        if self.builds.in_force not in ("", self.build):
             raise MachineTooOld(
-                f"{what} needs SQLite {self.builds.in_force}, and this server has {self._build}, "
+                f"{what} needs SQLite {self.builds.in_force}, and this server has {self.build}, "
                 f"which could give other results. It stops, and its data is intact: start it with "
                 f"the cluster's build. To change that, {GUIDE}"
             )
@@ -193,17 +197,19 @@ class Calls(Replicated[Any]):
             raise Unavailable(f"{obstacle}; nothing was changed: {GUIDE}")
 
     async def _announce(self, replica: Replica[Any]) -> None:
-        """Announce our build if it is not in force, and again if the voters change before it is."""
+        """Announce our build until it is in force, whenever the voters or a pause require it."""
         server, announced_to = replica.server, None
         announce = type(self.state)._quorum_announce  # noqa: SLF001 - ours
         while True:
             with suppress(QuorumError):
-                await replica.read(lambda _: None)
-                if not self._obstacle:
+                await retry(server.read_barrier, random=Random(server.id), writes=False)
+                known = self.builds.announcements.get(server.id)
+                if not self._obstacle and known in (None, self.build):
                     return
                 voters = list(server.statistics().members.voters)
-                if voters != announced_to:
-                    await replica.do(announce, server.id, self._build, voters)
+                is_forgotten = known is None and self.build != self.builds.in_force
+                if voters != announced_to or (is_forgotten and server.id in voters):
+                    await replica.do(announce, server.id, self.build, voters)
                     announced_to = voters
                     if not self._obstacle:
                         return
@@ -212,7 +218,7 @@ class Calls(Replicated[Any]):
 
     def _warn_of_other_build(self) -> None:
         if not self.builds.is_paused:
-            text = "%(obstacle)s. It refuses writes, and stops at the next command: " + GUIDE
+            text = "%(obstacle)s. It refuses calls, and stops at the next command: " + GUIDE
             log_event(WARNING, "sqlite_differs", text, obstacle=self._obstacle)
 
     async def _drop_old_entries(self, replica: Replica[Any]) -> None:

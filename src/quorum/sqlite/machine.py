@@ -32,6 +32,7 @@ from quorum.machine.state_machine import SnapshotData
 from quorum.objects.schema_in_force import SchemaInForce
 from quorum.sqlite.builds import Builds
 from quorum.sqlite.calls import Calls, MustBeAlone, bound
+from quorum.sqlite.connection import quoted
 from quorum.sqlite.digest import content
 from quorum.sqlite.files import Files
 from quorum.sqlite.writer import Writer
@@ -55,6 +56,7 @@ class _Key(IntEnum):
     FORMAT = 7
     TIME = 8
     BUILDS = 9
+    INDEXED_BY = 10
 
 
 _SAVE_PROGRESS: Final = (
@@ -62,11 +64,19 @@ _SAVE_PROGRESS: Final = (
     f"VALUES ({_Key.INDEX}, ?), ({_Key.CLOCK}, ?), ({_Key.TIME}, ?)"
 )
 
+_COMPUTED_INDEXES: Final = """
+    SELECT DISTINCT i.name
+    FROM sqlite_schema t, pragma_index_list(t.name) i, pragma_index_xinfo(i.name) c
+    WHERE t.type = 'table' AND t.rootpage AND (i.partial OR c.cid = -2
+        OR c.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2))
+"""
+"""Selects the indexes with a condition, an expression, or a generated column that is not stored."""
+
 
 def create_state_table(run: Callable[..., object], schema: str | None) -> None:
     """Add our table to a database. Without a schema, the first server's class supplies it."""
     run("CREATE TABLE quorum_state (key INTEGER PRIMARY KEY, value, active)")
-    initial = (0, 0, 1, None, schema, 0, FORMAT, 0, Builds().to_bytes())
+    initial = (0, 0, 1, None, schema, 0, FORMAT, 0, Builds().to_bytes(), None)
     for key, value in zip(_Key, initial, strict=True):
         run("INSERT INTO quorum_state VALUES (?, ?, NULL)", key, value)
 
@@ -242,6 +252,8 @@ class DatabaseMachine(StoredSessions):
                 f"created with, so this server stops: make the change in a `@migration`, and keep "
                 f"the schema at {values[_Key.SQL_SCHEMA]!r:.2000}"
             )
+        if values.get(_Key.INDEXED_BY) != commands.build:
+            self._reindex()
         commands.state = bound(commands.state, db=writer, _calls=commands)
         commands.time = values[_Key.TIME]
         commands.builds = self._saved_builds = Builds.from_bytes(values[_Key.BUILDS])
@@ -250,6 +262,21 @@ class DatabaseMachine(StoredSessions):
         self._load_sessions()
         index: Index = values[_Key.INDEX]
         return index
+
+    def _reindex(self) -> None:
+        """Compute index entries with our build, which might not find those of another."""
+        writer, build = self._writer, self._commands.build
+        self._commands.files.begin()
+        for (name,) in writer.run(_COMPUTED_INDEXES):
+            try:
+                writer.run(f"REINDEX main.{quoted(name)}")
+            except sqlite3.IntegrityError as error:
+                raise MachineTooOld(
+                    f"with SQLite {build} the index {name} would have duplicates, so this server "
+                    f"stops, with its data intact: correct those rows with the earlier build"
+                ) from error
+        self._set(_Key.INDEXED_BY, build)
+        writer.run("COMMIT")
 
     def _load_sessions(self) -> None:
         run = self._writer.run

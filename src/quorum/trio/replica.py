@@ -149,7 +149,7 @@ class Replica(Generic[S]):
         if not session.machine.in_thread:
             return self._ask(question, args, kwargs)
         with move_on_at(began + session.timeout):
-            return await self.look(question, *args, **kwargs)
+            return await session.ask(partial(self.look, question, *args, **kwargs), began)
         raise Unavailable(
             f"the read had no result within {session.timeout:g} s, nothing was written: if its "
             f"query is so slow, raise the `timeout` of `open_replica`"
@@ -269,6 +269,16 @@ class LocalClient:
 
         timeout = inf if patient else self.timeout
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
+
+    async def ask(self, look: Callable[[], Awaitable[R]], began: float) -> R:
+        """Repeat a query while the machine refuses it, as a `Database` with a new SQLite may."""
+
+        async def attempt() -> R:
+            with _stopped_is_final():
+                return await look()
+
+        timeout = began + self.timeout - current_time()
+        return await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
     async def _attempt(self, request: bytes) -> Any:
         with _stopped_is_final():

@@ -19,7 +19,18 @@ import quorum.blocking
 from quorum import Config, MachineTooOld, Members, Unavailable
 from quorum.cli.app import main
 from quorum.sqlite import calls
-from tests.quorum.sqlite.shop import NAMES, DiskCluster, Shop, ShopWithPrices, start_cluster, until
+from tests.quorum.sqlite.shop import (
+    NAMES,
+    DiskCluster,
+    Shop,
+    ShopWithPrices,
+    apply,
+    run,
+    select,
+    start_cluster,
+    until,
+)
+from tests.quorum.sqlite.shop import start as start_machine
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -98,6 +109,89 @@ async def test_a_server_that_joins_after_a_move_gets_no_command_of_the_old_build
     await until(lambda: cluster.servers["ann"].statistics().first_index > 1)
     await cluster.servers["ann"].add_member("bob")
     assert ["old", "new"] == await cluster.replicas["bob"].read(Shop.names)
+
+
+@pytest.fixture
+async def idle(nursery, tmp_path, monkeypatch):
+    """A cluster on disk that has one item, and a function that restarts a server with a build."""
+    monkeypatch.setattr(calls, "own_build", lambda: "old")
+    cluster = await start_cluster(nursery, tmp_path)
+    await cluster.replicas["ann"].do(Shop.add, "pear")
+    for name in NAMES:
+        await cluster.replicas[name].read(Shop.names)
+
+    async def restart(name, build):
+        monkeypatch.setattr(calls, "own_build", lambda: build)
+        await cluster.stop(name)
+        await cluster.start(name)
+
+    return cluster, restart
+
+
+def announcements(cluster):
+    """Return the announced builds, as cem knows them."""
+    return cluster.replicas["cem"]._session.machine.builds.announcements
+
+
+async def test_a_server_with_another_build_answers_no_query_until_that_is_in_force(idle):
+    """Its functions could give other results. A linearizable read waits for the change."""
+    cluster, restart = idle
+    await restart("ann", "new")
+    with pytest.raises(Unavailable, match="has SQLite new, but the cluster uses old"):
+        await cluster.replicas["ann"].look(Shop.names)
+    await restart("bob", "new")
+    assert ["pear"] == await cluster.replicas["bob"].read(Shop.names)
+
+
+async def test_a_move_succeeds_if_writes_are_paused_before_each_restart(idle):
+    """Each pause forgets the announcements, so a server repeats its own."""
+    cluster, restart = idle
+    await cluster.replicas["cem"].do(Shop.pause_writes)
+    await restart("ann", "new")
+    await until(lambda: announcements(cluster).get("ann") == "new")
+    await cluster.replicas["cem"].do(Shop.pause_writes)
+    await restart("bob", "new")
+    await cluster.replicas["ann"].do(Shop.add, "plum")
+
+
+async def test_a_server_that_goes_back_to_the_old_build_takes_its_announcement_back(idle):
+    """Otherwise one more server with the new build would make a majority, and stop the others."""
+    cluster, restart = idle
+    await restart("ann", "new")
+    await until(lambda: announcements(cluster).get("ann") == "new")
+    await restart("ann", "old")
+    await until(lambda: announcements(cluster).get("ann") != "new")
+
+
+@pytest.mark.parametrize(
+    "index",
+    [
+        "CREATE INDEX i ON t (rounded(a))",
+        "CREATE INDEX i ON t (b)",
+        "CREATE INDEX i ON t (a) WHERE rounded(a) = 3",
+    ],
+)
+def test_another_build_computes_the_entries_of_indexes_again(tmp_path, monkeypatch, index):
+    """With the old entries a query would miss rows, and a `DELETE` would stop all servers."""
+
+    class Rounding(Shop):
+        schema = f"CREATE TABLE t (a, b AS (rounded(a))); {index}"
+
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            up = calls.own_build() == "new"
+            db.create_function("rounded", 1, lambda a: int(a) + up, deterministic=True)
+
+    monkeypatch.setattr(calls, "own_build", lambda: "old")
+    machine = start_machine(tmp_path, Rounding)
+    apply(machine, 1, run("INSERT INTO t VALUES (2.5)"))
+    machine.close()
+    monkeypatch.setattr(calls, "own_build", lambda: "new")
+    machine = start_machine(tmp_path, Rounding)
+    query = "SELECT a FROM t INDEXED BY i WHERE rounded(a) = 3 AND b = 3"
+    assert [[2.5]] == select(machine, query)
+    apply(machine, 2, run("DELETE FROM t WHERE a > 0"))
+    machine.close()
 
 
 def free_address() -> str:
