@@ -95,6 +95,8 @@ def _array_hook(kind: Any, converter: BaseConverter) -> Callable[[Any, Any], Any
     def hook(value: Any, _: Any) -> Any:
         if not isinstance(value, _ARRAYS):
             raise TypeError(f"expected an array, not {value!r:.100}")
+        if not value:
+            return make()
         convert = element_hook()
         return make([one if one.__class__ is element else convert(one, element) for one in value])
 

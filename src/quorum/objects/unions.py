@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import cache
+from functools import cache, lru_cache
 from ipaddress import (
     IPv4Address,
     IPv4Interface,
@@ -46,6 +46,9 @@ NATIVE_TYPES: Final = (
     IPv6Network,
 )
 """Types that CBOR itself encodes, and that cattrs does not know."""
+
+_KEY_SETS_MAX: Final = 256
+"""The combinations of keys for which a union remembers the class."""
 
 _SCALARS: Final = SCALARS | set(NATIVE_TYPES)
 
@@ -177,43 +180,61 @@ class _Union:
         self._bare = [
             each for each in self._others if not _is_record(each) and each not in self._wrappers
         ]
+        classes = Counter(map(_class_of, self._others))
+        self._by_class = {_class_of(it): it for it in self._others if classes[_class_of(it)] == 1}
+        self._keys = {*self._tags.values(), *(name for it in self._records for name in it.fields)}
+        self._has_literals = any(each.literals for each in self._records)
+        self._record_by_keys = lru_cache(_KEY_SETS_MAX)(
+            lambda keys: self._record_for(dict.fromkeys(keys))
+        )
 
     def plain(self, value: Any) -> Any:
-        if self._is_own_scalar(value):
-            return value
-        member = self._member_for(value)
+        member = self._by_class.get(type(value))
+        if member is None:
+            if self._is_own_scalar(value):
+                return value
+            member = self._member_for(value)
         plain = self._hooks_of(member).plain(value)
         if member in self._wrappers:
             return {self._wrappers[member]: plain}
         return {self._tags[member]: None, **plain} if member in self._tags else plain
 
     def typed(self, plain: Any) -> Any:
-        if self._is_own_scalar(plain):
-            return plain
-        if isinstance(plain, Mapping):
+        if plain.__class__ is dict or isinstance(plain, Mapping):
             if len(plain) == 1 and (tag := next(iter(plain))) in self._wrapped:
                 return self._hooks_of(self._wrapped[tag]).typed(plain[tag])
-            for member, tag in self._tags.items():
-                if tag in plain:
-                    fields = {name: each for name, each in plain.items() if name != tag}
-                    return self._hooks_of(member).typed(fields)
-            untagged = (one for one in self._records if one.member not in self._tags)
-            if fitting := [one for one in untagged if one.fits(plain)]:
-                best = max(fitting, key=lambda one: len(plain.keys() & one.fields))
-                return self._hooks_of(best.member).typed(plain)
+            if (member := self._known_record_for(plain)) is not None:
+                if tag := self._tags.get(member):
+                    plain = {name: each for name, each in plain.items() if name != tag}
+                return self._hooks_of(member).typed(plain)
+        elif self._is_own_scalar(plain):
+            return plain
         if not self._bare:
             raise TypeError(f"{plain!r:.100} is no value of {self._kind}")
         return self._hooks_of(self._bare[0]).typed(plain)
+
+    def _known_record_for(self, plain: Mapping[str, Any]) -> Any:
+        """Return `_record_for`, from a cache if the answer depends only on known keys."""
+        if self._has_literals or not self._keys.issuperset(plain):
+            return self._record_for(plain)
+        return self._record_by_keys(tuple(plain))
+
+    def _record_for(self, plain: Mapping[str, Any]) -> Any:
+        """Return the class that an encoded value belongs to, or None."""
+        for member, tag in self._tags.items():
+            if tag in plain:
+                return member
+        fitting = [one for one in self._records if one.member not in self._tags and one.fits(plain)]
+        best = max(fitting, key=lambda one: len(plain.keys() & one.fields), default=None)
+        return best and best.member
 
     def _is_own_scalar(self, value: Any) -> bool:
         kind = type(value)
         return kind in self._scalars or (kind in SCALARS and value in self._literals)
 
     def _member_for(self, value: Any) -> Any:
-        """Return the member of exactly this class, or else the first that keeps the value."""
+        """Return the first member that keeps the value, preferably of exactly its class."""
         exact = [each for each in self._others if _class_of(each) is type(value)]
-        if len(exact) == 1:
-            return exact[0]
         return next((each for each in exact or self._others if self._keeps(each, value)), Any)
 
     def _keeps(self, member: Any, value: Any) -> bool:
