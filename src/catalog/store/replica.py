@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from catalog.rpc.codec import Packed
+from catalog.rpc.needs import UNRESTRICTED
 from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
@@ -102,7 +103,7 @@ class Replica:
         return {**handlers_of(self), **dict.fromkeys(self.store.schema.queries, self.read)}
 
     @answers(Write)
-    async def write(self, request: Write) -> Applied:
+    async def write(self, request: Write) -> Any:
         """Append a command to the log, unless it only reads; return once it is applied."""
         command = self.store.command_of(request.entry)
         if command.reads_only:
@@ -114,11 +115,13 @@ class Replica:
             await self._wait_for_group()
         self._proposing += 1
         try:
-            return await self._append(request.entry.data, request.envelope)
+            answer = await self._append(request.entry.data, request.envelope)
         finally:
             self._proposing -= 1
             if not self._proposing:
                 self._next_group.unpark_all()
+        # The sender of an envelope decodes the outcome itself, unless it must be filtered here.
+        return answer if request.envelope and request.caller is UNRESTRICTED else outcome_of(answer)
 
     async def _wait_for_group(self) -> None:
         """Wait for the present writes; otherwise each further one would start a Raft round."""
@@ -133,9 +136,9 @@ class Replica:
 
     async def propose(self, command: Command[Any]) -> Applied:
         """Append a command of this server's own, which may be `internal`, to the log."""
-        return await self._append(encode(command))
+        return outcome_of(await self._append(encode(command)))
 
-    async def _append(self, payload: bytes, envelope: bytes = b"") -> Applied:
+    async def _append(self, payload: bytes, envelope: bytes = b"") -> Applied | Packed:
         """Append an entry, if all servers can apply it: any other would stop them."""
         store = self.store
         command = store.schema.decode(payload)
@@ -154,7 +157,7 @@ class Replica:
             data = await self.server.propose(envelope + entry)
         finally:
             store.decoded.pop(entry, None)
-        return outcome_of(Packed(data, AppliedFormat(command)))
+        return Packed(data, AppliedFormat(command))
 
     async def _entry_of(self, command: Command[Any], payload: bytes) -> bytes:
         """Return `ReplicatedStore.entry_of`, if need be after putting this release in force."""
