@@ -232,9 +232,10 @@ def _node(
         case "get":
             return ReadNode(name)
         case "set":
-            return RegisterNode(node_of(inner, name, datacenter=datacenter))
+            return RegisterNode(node_of(inner, name, datacenter=datacenter), keep_identity=True)
         case "cas":
-            return RegisterNode(node_of(inner, name, datacenter=datacenter), cas=index)
+            node = node_of(inner, name, datacenter=datacenter)
+            return RegisterNode(node, cas=index, keep_identity=True)
         case "delete":
             return DeregisterNode(name)
         case "delete-cas":
