@@ -267,6 +267,16 @@ class PerProcess(Generic[T]):
         return self._values[process]
 
 
+def is_uwsgi_master() -> bool:
+    """Return whether this is the process from which uWSGI forks its workers.
+
+    It forks without the interpreter's lock. If a thread holds that lock then, the worker waits for
+    it for ever, before any Python code runs. So no thread should work here in the background.
+    """
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0
+
+
 def acquire(lock: Lock, seconds: float) -> bool:
     """Wait at most this long for a lock, and return whether it was acquired. Ctrl-C ends the wait.
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -17,7 +19,7 @@ from quorum.cli.app import main
 from quorum.net import client_port
 from quorum.net.framing import frame
 from quorum.objects.commands import encode
-from quorum.trio.remote import protocol, service
+from quorum.trio.remote import channel, protocol, service
 from tests.quorum.net.test_tls import Issuer
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
@@ -125,6 +127,19 @@ async def test_a_client_of_another_release_gets_no_converted_results(servers):
             await client.do(Older.divide, 2)
         with pytest.raises(TypeError, match=r"0\.5 would arrive as 0"):
             await client.read(Older.inverse)
+
+
+async def test_a_client_is_silent_between_calls_in_the_master_of_uwsgi(servers, monkeypatch):
+    """A worker hangs if it is forked while a keepalive has the interpreter's lock."""
+    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(worker_id=lambda: 0))
+    monkeypatch.setattr(channel, "MEMBERS_SECONDS", 0.1)
+    await servers.start("a")
+    async with quorum.connect([servers.at["a"]]) as client:
+        await client.do(App.add, 1)
+        with trio.fail_after(30):
+            while client._calls.channel._nursery.child_tasks:  # noqa: ASYNC110 - it has no event
+                await trio.sleep(0.05)
+        assert await client.do(App.add, 1) == 2
 
 
 async def test_a_client_upgrades_the_cluster(servers):

@@ -33,6 +33,7 @@ from quorum.trio.retry import FinalError
 from quorumkit.addresses import parse_address
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
+from quorumkit.system import is_uwsgi_master
 from quorumkit.versions import Versions
 
 CONNECT_SECONDS: Final = 2.0
@@ -243,6 +244,9 @@ class Channel:
     async def _follow_members(self, line: _Line) -> None:
         while True:
             await trio.sleep(MEMBERS_SECONDS)
+            if not line.waiters and is_uwsgi_master():
+                self._leave(line, "the connection was idle")
+                return
             with suppress(ProposalError):
                 self.learn(_read_hello(await line.exchange(0, _HELLO)))
 
