@@ -287,7 +287,7 @@ class ReplicatedStore(Store):
     def backup(self) -> Iterator[bytes]:
         """Return a `snapshot` without the chunks of a restore that is under way."""
         kept = (one for one in self._contents.values() if one.table is not PENDING_RESTORE)
-        return snapshot_chunks(self._summary(), kept)
+        return snapshot_chunks(self._summary(), self.in_force, kept)
 
     def state_digest(self) -> bytes | Iterator[bytes]:
         """Encode the state for a comparison; a large one in a thread, like a snapshot."""
