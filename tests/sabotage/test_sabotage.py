@@ -35,7 +35,7 @@ def test_nothing_is_found_where_nothing_is_broken(faults):
 def test_no_read_under_a_lease_is_stale_while_clocks_keep_to_the_bound():
     """Leaders are isolated, and clocks drift as much as `lease_drift` allows."""
     leased = 0
-    for seed in range(1, 31):
+    for seed in range(1, 61):
         report = run(seed, steps=800, faults=DRIFTING, config=LEASES)
         leased += report.events["read under a lease"]
 

@@ -40,7 +40,7 @@ def test_invariants_hold_and_all_features_are_exercised():
 @pytest.mark.long
 def test_a_seed_is_one_run():
     """A repeated seed gives the same entries and steps."""
-    one, two = run(7, seconds=4.0), run(7, seconds=4.0)
+    one, two = run(7, seconds=10.0), run(7, seconds=10.0)
 
     assert (one.digest, one.counts) == (two.digest, two.counts)
 

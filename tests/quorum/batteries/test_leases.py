@@ -8,6 +8,7 @@ from attrs import frozen
 
 from quorum import Moment, Replicated
 from quorum.batteries import Change, Changes, ChangesLost, Lease, Leases
+from quorum.batteries.leases import HISTORY_MAX
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.testing import open_cluster, simulate
 
@@ -72,20 +73,18 @@ async def test_a_key_expires_in_an_idle_cluster(autojump_clock, failover):
 
 
 @pytest.mark.long
-async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock, monkeypatch):
+async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):
     """Changes of other keys do not push a waiting watcher out of the history."""
-    kept = 100
-    monkeypatch.setattr("quorum.batteries.leases.HISTORY_MAX", kept)
     async with open_cluster(Leases[int]) as cluster, trio.open_nursery() as nursery:
         leases = cluster.replicas[(await cluster.leader()).id]
         waiting, idle = Changes(leases, "mine", 0), Changes(leases, "mine", 0)
 
         async def write():
-            for key in ["other"] * kept + ["mine"]:
+            for key in ["other"] * HISTORY_MAX + ["mine"]:
                 await leases.do(Leases.put, key, 1)
 
         nursery.start_soon(write)
-        assert (await anext(waiting)).revision == kept + 1
+        assert (await anext(waiting)).revision == HISTORY_MAX + 1
         for _ in range(2):
             with pytest.raises(ChangesLost):
                 await anext(idle)

@@ -255,12 +255,12 @@ async def test_everything_ends_when_the_server_has_stopped(nursery, autojump_clo
 
 @pytest.mark.long
 async def test_a_session_that_ended_is_replaced(nursery, autojump_clock):
-    """Half an hour of silence, three times a session's TTL, costs a caller nothing."""
+    """An hour of silence costs a caller nothing."""
     slow = Config(heartbeat=5, election_timeout=50, disk_grace=50)
     cluster = Cluster(nursery, config=slow)
     replicas = [await cluster.start(name) for name in NAMES]
     await replicas[0].do(Counter.add, 5)
-    await trio.sleep(1800)
+    await trio.sleep(3600)
     await replicas[1].do(Counter.add, 5)
     async with trio.open_nursery() as callers:
         for _ in range(5):
