@@ -13,7 +13,6 @@ import multiprocessing
 import os
 import re
 import sys
-import traceback
 from collections.abc import Callable
 from importlib import import_module
 from importlib.util import find_spec
@@ -38,6 +37,9 @@ STEPS = 400
 
 SECONDS_MAX = 300
 """The timeout of a test that runs in a separate process."""
+
+CAUGHT = 70
+"""The status of a process whose test failed. That of pytest, 1, is also the status of a crash."""
 
 
 @frozen
@@ -194,9 +196,10 @@ class Named:
         with TemporaryDirectory() as directory:
             log = Path(directory, "log")
             status = _in_a_process(_run_broken, self.rows, row.name, self.test, log)
-            if status not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
-                raise RuntimeError(f"{self.test} could not be run: {log.read_text()}")
-        return Verdict(self.test, caught=status == pytest.ExitCode.TESTS_FAILED)
+            if status not in (pytest.ExitCode.OK, CAUGHT):
+                said = log.read_text() if log.exists() else f"status {status}"
+                raise RuntimeError(f"{self.test} could not be run: {said}")
+        return Verdict(self.test, caught=status == CAUGHT)
 
 
 def run_within(row: Row, test: str) -> int:
@@ -212,11 +215,8 @@ def _run_broken(rows: str, name: str, test: str, log: Path) -> None:
     with log.open("w") as file:
         os.dup2(file.fileno(), sys.stdout.fileno())
         os.dup2(file.fileno(), sys.stderr.fileno())
-    try:
-        sys.exit(run_within(import_module(rows).ROWS[name], test))
-    except Exception:  # noqa: BLE001 - Python's status for an exception is that of a failed test
-        traceback.print_exc()
-        sys.exit(pytest.ExitCode.INTERNAL_ERROR)
+    status = run_within(import_module(rows).ROWS[name], test)
+    sys.exit(CAUGHT if status == pytest.ExitCode.TESTS_FAILED else status)
 
 
 def _in_a_process(function: Callable[..., None], *arguments: Any) -> int | None:
