@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import random
-import re
 import time
 
 import pytest
@@ -28,6 +27,8 @@ from quorum import (
     open_server,
 )
 from quorum.testing import open_cluster
+from quorum.trio import applier
+from quorum.trio.applier import SLOW_SECONDS
 from tests.quorum.conftest import Journal
 
 
@@ -136,16 +137,19 @@ class Waker(Sleeper):
 
 
 async def test_a_blocking_command_is_named_in_the_log(caplog, monkeypatch):
-    """The log line has the index, the duration and advice."""
+    """The log line has the index, the duration and advice. A quick command causes none."""
+    monkeypatch.setattr(applier, "SLOW_SECONDS", SLOW_SECONDS)  # other tests run without a limit
+    naps: list[float] = []
+    monkeypatch.setattr(time, "sleep", naps.append)
+    monkeypatch.setattr(applier, "perf_counter", lambda: sum(naps))
     storage = MemoryStorage(members=Members(voters=("ann",)))
     async with open_replica(
         "ann", Sleeper(), storage=storage, links=MemoryNetwork().link("ann")
     ) as replica:
-        await replica.do(Sleeper.nap, 0.0)
-        monkeypatch.setattr("quorum.trio.applier.SLOW_SECONDS", 0.1)
-        await replica.do(Sleeper.nap, 0.15)
+        await replica.do(Sleeper.nap, 0.05)
+        await replica.do(Sleeper.nap, 0.2)
     (line,) = (record.message for record in caplog.records if record.levelno >= logging.WARNING)
-    assert re.search(r"took \d+\.\d s", line)
+    assert "took 0.2 s" in line
     assert "nap" in line
     assert "do slow work before a command is proposed" in line
 
