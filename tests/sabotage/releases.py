@@ -69,6 +69,12 @@ def outdated_rehearsal_accepted(patch):
     patch.setattr(versions, "_is_paused_since", lambda _state, _index: True)
 
 
+@broken(Named(f"{TESTS}::test_a_corrected_migration_waits_for_the_servers_with_the_old_one"))
+def migrations_not_compared(patch):
+    """Takes two releases for one if they differ only in a migration."""
+    patch.setattr("quorum.objects.replicated_object.source_of", lambda _method: 0)
+
+
 CHANGES = "tests/compatibility/test_changes.py"
 
 

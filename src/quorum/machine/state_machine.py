@@ -47,7 +47,7 @@ class StateMachine(ABC):
     See `Server.upgrade` for rolling upgrades."""
 
     release: int = 0
-    """A digest (64 bits) of the types that the machine reads. Servers report it to their leader,
+    """A digest (64 bits) of the machine's types and migrations. Servers report it to their leader,
     which so learns when all of them run the same release."""
 
     in_thread: bool = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 F = TypeVar("F", bound=Callable[[Any], None])
@@ -56,3 +57,14 @@ def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
         method: Any = getattr(kind, name, None)
         if is_migration(method):
             yield method.__dict__[_MARK], method
+
+
+def source_of(method: Callable[[Any], None]) -> tuple[int, str]:
+    """Return the first line of a migration, and the text of its module if that is installed.
+
+    That tells a corrected migration from the one that has failed, in any version of Python.
+    """
+    method, text = inspect.unwrap(method), ""
+    with suppress(OSError, TypeError):
+        text = inspect.getsource(inspect.getmodule(method) or method)
+    return method.__code__.co_firstlineno, text

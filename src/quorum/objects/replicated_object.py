@@ -52,7 +52,7 @@ from quorum.objects.commands import (
     marked,
 )
 from quorum.objects.failures import failure_of
-from quorum.objects.migrations import migrations_of
+from quorum.objects.migrations import migrations_of, source_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
 from quorum.objects.running import Running, context_of
@@ -117,9 +117,11 @@ class Replicated(StateMachine, Generic[S]):
         self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
-        self.release = release_of(self.schemas)
+        self._schemas_digest = release_of(self.schemas)
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
+        sources = [source_of(method) for _, _, method in self.migrations]
+        self.release = release_of(self.schemas, sources or None)
         self.version = max(
             [command.version for _, command in self._commands.values()]
             + [version for version, _, _ in self.migrations]
@@ -203,9 +205,8 @@ class Replicated(StateMachine, Generic[S]):
     def is_in_force(self) -> bool:
         """True if the cluster uses the version and the schemas of this release."""
         schema = self.schema
-        return (
-            self.in_force == self.version and schema is not None and schema.release == self.release
-        )
+        is_recorded = schema is not None and schema.release == self._schemas_digest
+        return is_recorded and self.in_force == self.version
 
     @property
     def is_new(self) -> bool:

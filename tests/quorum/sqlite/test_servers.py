@@ -72,6 +72,7 @@ async def test_a_restart_applies_nothing_again_and_the_log_is_compacted_without_
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("one_old_server")
 async def test_a_new_server_gets_a_copy_after_an_upgrade_and_keeps_only_the_database(
     nursery, tmp_path
 ):

@@ -520,6 +520,24 @@ async def test_a_failed_migration_is_logged_and_not_repeated(cluster, autojump_c
     assert 1 == caplog.text.count("a migration has failed: LookupError: a name occurs twice")
 
 
+async def test_a_corrected_migration_waits_for_the_servers_with_the_old_one(
+    cluster, autojump_clock
+):
+    """Both releases have the same version and schema. The old migration would stop its servers."""
+    await cluster.replicas["ann"].do(Old.add, Job("first"))
+    await cluster.start(Strict, *NAMES)
+    ann = await cluster.start(Corrected, "ann")
+    await trio.sleep(10)
+    await cluster.replicas[await ann.server.wait_leader()].server.transfer_leadership("ann")
+    await trio.sleep(10)
+    with pytest.raises(ChangeRefused, match="bob has another release"):
+        await ann.server.upgrade(2)
+    assert ["first", "first"] == await cluster.names()
+    await cluster.start(Corrected, "bob", "cem")
+    await trio.sleep(10)
+    assert ["corrected"] == await cluster.names()
+
+
 @pytest.mark.parametrize("names", [NAMES, NAMES[:2]], ids=["all", "a majority"])
 async def test_a_new_cluster_begins_at_the_newest_version(nursery, autojump_clock, names):
     """Its migrations run before its first command."""

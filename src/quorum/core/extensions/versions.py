@@ -18,7 +18,8 @@ first, on the very state that it will meet:
    it renews the pause, which otherwise ends by itself.
 3. The proposer asks for the version entry. The leader appends it only if the pause was unbroken.
 
-So a failed migration leaves nothing in the log, and the next release may correct it.
+So a failed migration leaves nothing in the log, and the next release may correct it. A rehearsal
+holds only for the code that it has run, so all members must have reported the leader's release.
 """
 
 from __future__ import annotations
@@ -47,6 +48,9 @@ def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
         state.refuse(event.tag, Refusal.PASSED)
     elif too_old := _too_old(state, event):
         state.refuse(event.tag, Refusal.TOO_OLD, too_old)
+    elif rehearsed is not None and (others := other_releases(state)):
+        text = ", ".join(f"{name} has another release" for name in sorted(others))
+        state.refuse(event.tag, Refusal.TOO_OLD, text)
     elif rehearsed == NOT_REHEARSED:
         _pause(state, event)
     elif rehearsed is not None and not _is_paused_since(state, rehearsed):
