@@ -1,6 +1,6 @@
 """The counter on servers of their own, as you would run it on three machines.
 
-    python counter_servers.py ann /var/lib/counter ann=10.0.0.1:7000 bob=10.0.0.2:7000 ...
+    python counter_servers.py ann /var/lib/counter ann=10.0.0.1:7000,bob=10.0.0.2:7000,...
 
 and likewise as bob and as cem. Each adds the numbers that it reads, a line each, and prints the
 total. Without arguments it starts three such processes here, and kills one.
@@ -18,10 +18,10 @@ from contextlib import ExitStack
 from subprocess import PIPE, Popen
 from tempfile import TemporaryDirectory
 
-import trio
 from attrs import define
 
-from quorum import JournalStorage, Members, TcpLinks, command, open_replica
+from quorum import command
+from quorum.blocking import serve
 
 
 @define
@@ -37,19 +37,11 @@ class Counter:
         return self.total
 
 
-async def serve(name: str, directory: str, peers: list[str]) -> None:
+def run_server(name: str, directory: str, members: str) -> None:
     """Run one server until there is nothing more to read."""
-    addresses = dict(peer.split("=") for peer in peers)
-    host, port = addresses[name].split(":")
-    members = Members(voters=tuple(addresses))
-    async with open_replica(
-        name,
-        Counter(),
-        storage=JournalStorage(directory, node=name, cluster="counter", members=members),
-        links=TcpLinks(name, "counter", listen=(host, int(port)), addresses=addresses),
-    ) as replica:
-        async for line in trio.wrap_file(sys.stdin):
-            print(await replica.do(Counter.add, int(line)), flush=True)
+    with serve(Counter(), name=name, directory=directory, members=members) as counter:
+        for line in sys.stdin:
+            print(counter.do(Counter.add, int(line)), flush=True)
 
 
 def free_port() -> int:
@@ -69,12 +61,12 @@ def add(name: str, server: "Popen[str]", number: int) -> None:
 
 def main() -> None:
     """Start three servers, count, kill one, and go on counting."""
-    peers = [f"{name}=127.0.0.1:{free_port()}" for name in ("ann", "bob", "cem")]
+    members = ",".join(f"{name}=127.0.0.1:{free_port()}" for name in ("ann", "bob", "cem"))
     with TemporaryDirectory() as home, ExitStack() as stack:
         ann, bob, cem = [
             stack.enter_context(
                 Popen(
-                    [sys.executable, __file__, name, f"{home}/{name}", *peers],
+                    [sys.executable, __file__, name, f"{home}/{name}", members],
                     stdin=PIPE,
                     stdout=PIPE,
                     text=True,
@@ -93,6 +85,6 @@ def main() -> None:
 
 if __name__ == "__main__":
     if sys.argv[1:]:
-        trio.run(serve, sys.argv[1], sys.argv[2], sys.argv[3:])
+        run_server(*sys.argv[1:])
     else:
         main()

@@ -24,7 +24,6 @@ import logging
 import signal
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -43,11 +42,11 @@ from quorum import (
     MemoryNetwork,
     MemoryStorage,
     NotLeader,
-    ProposalError,
     QuorumError,
     Replica,
     command,
     open_replica,
+    serve,
 )
 from quorum.health import check
 from quorum.metrics import ServerCollector
@@ -180,22 +179,15 @@ class JsonLines(logging.Formatter):
         return json.dumps(line | fields, default=str)
 
 
-async def serve(path: str) -> None:
-    """Run one server until a signal arrives, then transfer leadership and stop."""
-    settings = load_settings(path, environment="QUORUM_")
-    host = settings.listen.rpartition(":")[0]
+async def run_server(path: str) -> None:
+    """Run one server until a signal arrives."""
+    host = load_settings(path).listen.rpartition(":")[0]
     http = HttpConfig.from_mapping(bind=f"{host}:{HTTP_PORT}", errorlog=logging.getLogger("http"))
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        async with (
-            open_replica(settings.name, Keys(), **settings.parts()) as replica,
-            trio.open_nursery() as nursery,
-        ):
+        async with serve(Keys(), file=path) as replica, trio.open_nursery() as nursery:
             app: Any = Api(replica).app  # the two spell ASGI's types differently
             nursery.start_soon(partial(hypercorn.trio.serve, app, http))
-            async for _ in signals:
-                break
-            with trio.move_on_after(SECONDS_MAX), suppress(ProposalError):
-                await replica.server.transfer_leadership()
+            await anext(signals)
             nursery.cancel_scope.cancel()
 
 
@@ -243,6 +235,6 @@ if __name__ == "__main__":
         logs = logging.StreamHandler()
         logs.setFormatter(JsonLines())
         logging.basicConfig(level=logging.INFO, handlers=[logs])
-        trio.run(serve, sys.argv[1])
+        trio.run(run_server, sys.argv[1])
     else:
         trio.run(demonstrate)

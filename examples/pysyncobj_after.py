@@ -47,7 +47,7 @@ class App:
 
 def close_the_books(app: Replica[App]) -> str:
     """Count the seats while holding a lock."""
-    with app.part(lambda app: app.books).block(hold):
+    with hold(app.part(lambda app: app.books)):
         sold, free = app.read(lambda app: (app.sold.total, app.hall.free(100)))
         return f"{sold} sold, {free} free"
 

@@ -50,7 +50,7 @@ def test_the_settings_are_for_all_servers(monkeypatch):
     for name in ("n1", "n2", "n3"):
         monkeypatch.setenv("QUORUM_NAME", name)
         monkeypatch.setenv("QUORUM_DIRECTORY", f"/var/lib/kv/{name}")
-        settings = load_settings(DEPLOY / "kv.toml", environment="QUORUM_")
+        settings = load_settings(DEPLOY / "kv.toml")
         assert settings.members[name] == settings.listen
 
 

@@ -31,7 +31,7 @@ async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):
 
 def field_names(call, source):
     """Return a call's keywords; for `**fields`, the keys of the last such dict before it."""
-    names = {keyword.arg for keyword in call.keywords}
+    names = {keyword.arg for keyword in call.keywords} - {"exc_info"}
     if names != {None}:
         return names
     before = "\n".join(source.splitlines()[: call.lineno])

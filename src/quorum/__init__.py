@@ -1,41 +1,22 @@
-"""Raft: a replicated log for your own state machine, on trio.
+"""Raft: an object of your own class that is the same on three or five servers.
 
-Three servers in one process count together, and the result survives the loss of one of them:
-
-    import trio
-    from attrs import define
-    from quorum import Members, MemoryNetwork, MemoryStorage, command, open_replica
-
-    NAMES = ("ann", "bob", "cem")
-
-    @define
+    @attrs.define
     class Counter:
         total: int = 0
 
-        @command
+        @quorum.command
         def add(self, number: int) -> int:
             self.total += number
             return self.total
 
-    async def serve(name, network, *, task_status):
-        storage, links = MemoryStorage(members=Members(voters=NAMES)), network.link(name)
-        async with open_replica(name, Counter(), storage=storage, links=links) as counter:
-            task_status.started(counter)
-            await trio.sleep_forever()
+    members = "ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000"
+    async with quorum.serve(Counter(), name="ann", directory="data", members=members) as counter:
+        print(await counter.do(Counter.add, 42))
 
-    async def main():
-        network = MemoryNetwork()
-        async with trio.open_nursery() as nursery:
-            ann, bob, cem = [await nursery.start(serve, name, network) for name in NAMES]
-            print("together:", await ann.do(Counter.add, 40), await bob.do(Counter.add, 2))
-            nursery.cancel_scope.cancel()
-
-    trio.run(main)
-
-For servers on several machines use `JournalStorage` and `TcpLinks` instead. `quorum.aio` and
-`quorum.blocking` have the same names for asyncio and for threads. `open_server` runs a state
-machine that you write yourself, such as a `CommandMachine`. The core (`quorum.core`) is a
-pure function of events and time; `quorum.trio` drives it.
+These names are for trio. `quorum.aio` and `quorum.blocking` have the same ones for asyncio and for
+threads. `open_replica` takes a storage and links of your choice, and `open_server` also a state
+machine that you write yourself, such as a `CommandMachine`. The core (`quorum.core`) is a pure
+function of events and time; `quorum.trio` drives it.
 """
 
 from quorumkit.lazy import lazy_names

@@ -61,6 +61,7 @@ from quorum.trio.remote.client import connect as connect
 from quorum.trio.remote.service import accept_clients as accept_clients
 from quorum.trio.replica import Replica as Replica
 from quorum.trio.replica import open_replica as open_replica
+from quorum.trio.serve import serve as serve
 from quorum.trio.server import Server as Server
 from quorum.trio.server import open_server as open_server
 from quorum.trio.session import Session as Session

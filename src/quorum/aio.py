@@ -1,6 +1,6 @@
 """`quorum` for asyncio: the same names, and each method is awaited as in trio.
 
-    async with quorum.aio.open_replica("n1", Counter(), storage=storage, links=links) as counter:
+    async with quorum.aio.serve(Counter()) as counter:
         await counter.do(Counter.add, 5)
 
 One thread of this process runs trio for all its servers. Their state machines live there, so read
@@ -42,6 +42,7 @@ __all__ = [
     "open_replica",
     "open_server",
     "open_session",
+    "serve",
 ]
 
 P = ParamSpec("P")
@@ -105,7 +106,7 @@ class Session(SessionFacade[AsyncioCallers]):
 
 
 class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
-    """A replicated object; see `quorum.Replica`. Made by `open_replica`."""
+    """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
         __getattr__ = quorum.Replica.__getattr__
@@ -161,15 +162,6 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         """See `quorum.Replica.part`."""
         return Replica(self.callers, self.inner.part(choose))
 
-    def block(
-        self,
-        manager: Callable[Concatenate[quorum.Replica[S], P], AbstractAsyncContextManager[T]],
-        *args: P.args,
-        **kwargs: P.kwargs,
-    ) -> AbstractAsyncContextManager[T]:
-        """Enter a context manager of trio: `async with lock.block(batteries.hold) as token`."""
-        return self.callers.enter(manager(self.inner, *args, **kwargs))
-
 
 class Client(ClientFacade[AsyncioCallers]):
     """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
@@ -212,15 +204,6 @@ class Client(ClientFacade[AsyncioCallers]):
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
 
-    def block(
-        self,
-        manager: Callable[Concatenate[quorum.Client, P], AbstractAsyncContextManager[T]],
-        *args: P.args,
-        **kwargs: P.kwargs,
-    ) -> AbstractAsyncContextManager[T]:
-        """Enter a context manager of trio, such as `batteries.hold`; see `Replica.block`."""
-        return self.callers.enter(manager(self.inner, *args, **kwargs))
-
     backup = awaited(quorum.Client.backup, writes=False)
     upgrade = awaited(quorum.Client.upgrade)
     status = awaited(quorum.Client.status, writes=False)
@@ -231,6 +214,7 @@ class Client(ClientFacade[AsyncioCallers]):
 
 
 connect = opener(quorum.connect, Client, make_error)
+serve = opener(quorum.serve, Replica, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)
 

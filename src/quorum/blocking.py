@@ -1,6 +1,6 @@
 """`quorum` for synchronous code: the same names, and each method blocks until it has its result.
 
-    with quorum.blocking.open_replica("n1", Counter(), storage=storage, links=links) as counter:
+    with quorum.blocking.serve(Counter()) as counter:
         with quorum.blocking.fail_after(5.0):
             counter.do(Counter.add, 5)
 
@@ -13,7 +13,7 @@ fails, its methods raise the error, and so does the end of its `with` block. See
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractContextManager
 from functools import partial
 from math import inf
 from random import Random
@@ -48,6 +48,7 @@ __all__ = [
     "open_replica",
     "open_server",
     "open_session",
+    "serve",
     "within",
 ]
 
@@ -115,7 +116,7 @@ class Session(SessionFacade[ThreadCallers]):
 
 
 class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
-    """A replicated object; see `quorum.Replica`. Made by `open_replica`."""
+    """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
         __getattr__ = quorum.Replica.__getattr__
@@ -165,19 +166,6 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         """See `quorum.Replica.part`."""
         return Replica(self.callers, self.inner.part(choose))
 
-    def block(
-        self,
-        manager: Callable[Concatenate[quorum.Replica[S], P], AbstractAsyncContextManager[T]],
-        *args: P.args,
-        **kwargs: P.kwargs,
-    ) -> AbstractContextManager[T]:
-        """Enter a context manager of trio: `with lock.block(batteries.hold) as token`.
-
-        Threads cannot be cancelled, so an error of the context manager is raised when the `with`
-        block ends. Under a lock, call `token.check()` before each step.
-        """
-        return self.callers.enter(manager(self.inner, *args, **kwargs))
-
 
 class Client(ClientFacade[ThreadCallers]):
     """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
@@ -216,15 +204,6 @@ class Client(ClientFacade[ThreadCallers]):
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
 
-    def block(
-        self,
-        manager: Callable[Concatenate[quorum.Client, P], AbstractAsyncContextManager[T]],
-        *args: P.args,
-        **kwargs: P.kwargs,
-    ) -> AbstractContextManager[T]:
-        """Enter a context manager of trio, such as `batteries.hold`; see `Replica.block`."""
-        return self.callers.enter(manager(self.inner, *args, **kwargs))
-
     backup = blocking(quorum.Client.backup, writes=False)
     upgrade = blocking(quorum.Client.upgrade)
     status = blocking(quorum.Client.status, writes=False)
@@ -235,6 +214,7 @@ class Client(ClientFacade[ThreadCallers]):
 
 
 connect = opener(quorum.connect, Client, make_error)
+serve = opener(quorum.serve, Replica, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)
 

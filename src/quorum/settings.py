@@ -1,4 +1,4 @@
-"""Loads one server's settings from a TOML file, from environment variables, or from both.
+"""The settings of `quorum.serve`, from its arguments, the environment and a TOML file.
 
     name = "n1"
     cluster = "shop"
@@ -18,13 +18,7 @@
     authority = "/etc/shop/ca.pem"
 
 Variables such as `QUORUM_NAME=n1` or `QUORUM_RAFT_HEARTBEAT=0.1` replace settings of the file. So
-all servers can have the same file, and differ in one variable::
-
-    settings = load_settings("/etc/shop.toml", environment="QUORUM_")
-    async with open_server(settings.name, Counter(), **settings.parts()) as server:
-        ...
-
-Programs can also make the settings themselves: `Settings(name="n1", cluster="shop", ...)`.
+all servers can have the same file, and differ in one variable. Arguments replace both.
 """
 
 from __future__ import annotations
@@ -44,7 +38,8 @@ from quorum.storage.journal_storage import JournalStorage
 from quorumkit.addresses import Address, parse_address
 from quorumkit.settings import make, read
 
-__all__ = ["Parts", "Settings", "load_settings"]
+PREFIX: Final = "QUORUM_"
+"""The beginning of the names of the variables."""
 
 TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
 """The class for each table of the file."""
@@ -120,8 +115,8 @@ class Settings:
             except ValueError as error:
                 raise ConfigError(str(error)) from None
 
-    def parts(self) -> Parts:
-        """Return new arguments for `open_server`. No file is opened yet."""
+    def parts(self, *, await_founders: bool = False) -> Parts:
+        """Return new arguments for `open_server`; see `TcpLinks`. No file is opened yet."""
         founders = Members(voters=tuple(self.members), addresses=tuple(self.members.items()))
         storage = JournalStorage(
             self.directory,
@@ -136,38 +131,41 @@ class Settings:
             addresses=self.members,
             config=self.raft,
             tls=self.tls,
+            await_founders=await_founders,
         )
         return Parts(storage=storage, links=links, config=self.raft)
 
 
 def load_settings(
-    path: str | Path | None = None, *, table: str | None = None, environment: str | None = None
+    file: str | Path | None = None, *, default_cluster: str = "", **given: Any
 ) -> Settings:
-    """Read settings from a file, from variables that begin with `environment`, or from both.
-
-    `table` names the table of the file that has them, if it is your application's file.
+    """Combine the given settings that are not None, the variables and the file, in that order.
 
     Raises:
-        ConfigError: a setting is missing, unknown, or is invalid. The text names the source,
+        ConfigError: a setting is missing, unknown, or is invalid. The text names the sources,
             the setting, and what is allowed.
 
     """
-    return make_settings(*read_settings(path, table=table, environment=environment))
-
-
-def read_settings(
-    path: str | Path | None, *, table: str | None = None, environment: str | None = None
-) -> tuple[dict[str, Any], str]:
-    """Return the unchecked values of `load_settings`, and the names of their sources."""
-    return read(path, table, environment, tables=TABLES, error=ConfigError)
-
-
-def make_settings(found: dict[str, Any], source: str) -> Settings:
-    """Check what `read_settings` has returned, or raise `ConfigError`."""
+    found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
+    for name, value in given.items():
+        if isinstance(value, dict) and name in TABLES:
+            found[name] = found.get(name, {}) | value
+        elif value is not None:
+            found[name] = value
     for name, kind in TABLES.items():
-        if name in found:
+        if name in found and not isinstance(found[name], kind):
             found[name] = make(kind, found[name], f"{source}: {name}", error=ConfigError)
-    settings: Settings = make(Settings, found, source, error=ConfigError)
+    found.setdefault("cluster", default_cluster)
+    for name, address in parse_members(found.get("members", {})).items():
+        if address == found.get("listen"):
+            found.setdefault("name", name)
+    for name in ("directory", "name") if "listen" in found else ("directory", "members", "name"):
+        if name not in found:
+            raise ConfigError(
+                f"{name} is missing, so nothing was started: give it as an argument, or set "
+                f"{PREFIX}{name.upper()}"
+            )
+    settings: Settings = make(Settings, found, f"the arguments, {source}", error=ConfigError)
     return settings
 
 

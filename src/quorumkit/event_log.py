@@ -5,10 +5,20 @@ from __future__ import annotations
 import logging
 
 
-def log_event(logger: logging.Logger, level: int, event: str, text: str, **fields: object) -> None:
+def log_event(
+    logger: logging.Logger,
+    level: int,
+    event: str,
+    text: str,
+    *,
+    exc_info: BaseException | None = None,
+    **fields: object,
+) -> None:
     """Log a text with `%(name)s` for its fields.
 
     The record has the fields, and the name of the event, as attributes. Programs rely on these
     names: the table in docs/operations.md lists them all.
     """
-    logger.log(level, text, fields, extra={"event": event, **fields}, stacklevel=2)
+    logger.log(
+        level, text, fields, extra={"event": event, **fields}, exc_info=exc_info, stacklevel=2
+    )

@@ -12,26 +12,18 @@ from attrs import NOTHING, fields
 
 
 def read(
-    path: str | Path | None,
-    table: str | None,
-    prefix: str | None,
-    *,
-    tables: Container[str],
-    error: type[Exception],
+    path: str | Path | None, prefix: str, *, tables: Container[str], error: type[Exception]
 ) -> tuple[dict[str, Any], str]:
     """Return the settings from a file and from variables with `prefix`, and the sources' names.
 
     Variables override the file. `PREFIX_RAFT_HEARTBEAT` is `heartbeat` in the table `raft`.
     Raises `error`, the caller's own class, if the file cannot be used.
     """
-    found = {} if path is None else _read_file(Path(path), table, error)
-    sources = [] if path is None else [str(path) if table is None else f"{path} [{table}]"]
-    if prefix is not None:
-        sources.append(f"{prefix}...")
-        for name, value in _read_environment(prefix, tables).items():
-            both = isinstance(value, dict) and isinstance(found.get(name), dict)
-            found[name] = found[name] | value if both else value
-    return found, " and ".join(sources)
+    found = {} if path is None else _read_file(Path(path), error)
+    for name, value in _read_environment(prefix, tables).items():
+        both = isinstance(value, dict) and isinstance(found.get(name), dict)
+        found[name] = found[name] | value if both else value
+    return found, f"{prefix}..." if path is None else f"{prefix}... and {path}"
 
 
 def make(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any:
@@ -52,17 +44,13 @@ def make(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any
         raise error(f"{where}: {cause}") from cause
 
 
-def _read_file(path: Path, table: str | None, error: type[Exception]) -> dict[str, Any]:
+def _read_file(path: Path, error: type[Exception]) -> dict[str, Any]:
     try:
-        found: Any = tomllib.loads(path.read_text(encoding="utf-8"))
+        return tomllib.loads(path.read_text(encoding="utf-8"))
     except OSError as cause:
         raise error(f"{path} cannot be read: {cause.strerror}") from cause
     except ValueError as cause:  # includes TOMLDecodeError and UnicodeDecodeError
         raise error(f"{path} is not valid TOML: {cause}") from cause
-    found = found if table is None else found.get(table)
-    if not isinstance(found, dict):
-        raise error(f"{path} has no table [{table}]")
-    return found
 
 
 def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:

@@ -475,7 +475,7 @@ def test_other_asyncio_loops_get_their_results():
     """A task of Celery or a synchronous view calls `asyncio.run`, which makes a new loop."""
 
     async def use(lock):
-        async with lock.block(batteries.hold):
+        async with batteries.hold(lock):
             return await lock.read(batteries.Lock.is_free)
 
     async def main():

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 from attrs import evolve
 
@@ -41,33 +39,42 @@ def file(tmp_path):
     return path
 
 
-def test_a_file_and_code_say_the_same(file, tmp_path):
-    """This holds even where the settings are a table of the application's own file."""
+def test_a_file_and_arguments_say_the_same(file):
+    """The cluster has a default, and the name follows from the address."""
     assert SETTINGS == load_settings(file)
-    nested = tmp_path / "nested.toml"
-    tables = re.sub(r"^\[", "[quorum.", FILE, flags=re.MULTILINE)
-    nested.write_text(f"colour = 3\n[quorum]{tables}")
-    assert SETTINGS == load_settings(nested, table="quorum")
+    assert SETTINGS == load_settings(
+        default_cluster="shop",
+        listen="10.0.0.1:8300",
+        directory="/var/lib/shop",
+        members="n1=10.0.0.1:8300,n2=[fd00::2]:8300",
+        raft=SETTINGS.raft,
+    )
+
+
+def test_an_argument_overrides_the_environment(file, monkeypatch):
+    """None is no argument."""
+    monkeypatch.setenv("QUORUM_NAME", "n2")
+    assert ["n1", "n2"] == [load_settings(file, name=name).name for name in ("n1", None)]
 
 
 def test_the_environment_overrides_the_file(file, monkeypatch):
     """All servers can thus share one file. The environment also works without a file."""
-    monkeypatch.setenv("SHOP_NAME", "n2")
-    monkeypatch.setenv("SHOP_RAFT_HEARTBEAT", "0.2")
-    monkeypatch.setenv("SHOP_RAFT_FORWARD", "true")
-    found = load_settings(file, environment="SHOP_")
+    monkeypatch.setenv("QUORUM_NAME", "n2")
+    monkeypatch.setenv("QUORUM_RAFT_HEARTBEAT", "0.2")
+    monkeypatch.setenv("QUORUM_RAFT_FORWARD", "true")
+    found = load_settings(file)
     raft = Config(heartbeat=0.2, lease_drift=0.1, forward=True)
     assert evolve(SETTINGS, name="n2", listen="[fd00::2]:8300", raft=raft) == found
 
     for name, value in {"CLUSTER": "shop", "DIRECTORY": "d", "MEMBERS": "n2=h:1, n3=h:2"}.items():
-        monkeypatch.setenv(f"SHOP_{name}", value)
-    assert {"n2": "h:1", "n3": "h:2"} == load_settings(environment="SHOP_").members
+        monkeypatch.setenv(f"QUORUM_{name}", value)
+    assert {"n2": "h:1", "n3": "h:2"} == load_settings().members
 
 
 def test_the_seed_of_a_simulation_is_no_setting(file, monkeypatch):
     """Repeating a simulation puts the seed into the application's environment too."""
     monkeypatch.setenv(SEED, "1")
-    assert SETTINGS == load_settings(file, environment="QUORUM_")
+    assert SETTINGS == load_settings(file)
 
 
 def test_parts_are_for_a_founder_or_for_one_that_is_added_later(tmp_path):
@@ -97,7 +104,7 @@ async def test_a_founder_knows_where_the_others_are(tmp_path):
 @pytest.mark.parametrize(
     ("before", "after", "text"),
     [
-        ('name = "n1"', "", r"shop.toml: name is missing"),
+        ('name = "n1"', "", r"name is missing, .* or set QUORUM_NAME"),
         ('name = "n1"', "name = 1", r"shop.toml: name is 1, must be a text"),
         ("cluster", "clutser", r"no setting 'clutser'; there are: name, cluster, directory, mem"),
         ("heartbeat", "hartbeat", r"shop.toml: raft has no setting 'hartbeat'; there are: heart"),
@@ -135,11 +142,9 @@ def test_an_invalid_setting_gives_one_clear_error(file, before, after, text):
 
 
 def test_errors_name_their_sources(file, monkeypatch):
-    """This covers a missing file, a missing table and an unknown variable."""
+    """This covers a missing file and an unknown variable."""
     with pytest.raises(ConfigError, match=r"nowhere.toml cannot be read: No such file"):
         load_settings(file.with_name("nowhere.toml"))
-    with pytest.raises(ConfigError, match=r"shop.toml has no table \[quorum\]"):
-        load_settings(file, table="quorum")
-    monkeypatch.setenv("SHOP_COLOUR", "red")
-    with pytest.raises(ConfigError, match=r"shop.toml and SHOP_\.\.\. has no setting 'colour'"):
-        load_settings(file, environment="SHOP_")
+    monkeypatch.setenv("QUORUM_COLOUR", "red")
+    with pytest.raises(ConfigError, match=r"QUORUM_\.\.\. and .*shop.toml has no setting 'colour'"):
+        load_settings(file)

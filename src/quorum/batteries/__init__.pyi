@@ -7,6 +7,8 @@ from quorum.batteries.containers import Dict as Dict
 from quorum.batteries.containers import Queue as Queue
 from quorum.batteries.containers import Set as Set
 from quorum.batteries.containers import wait_item as wait_item
+from quorum.batteries.election import lead as lead
+from quorum.batteries.election import leading as leading
 from quorum.batteries.leases import Change as Change
 from quorum.batteries.leases import Changes as Changes
 from quorum.batteries.leases import ChangesLost as ChangesLost
@@ -17,5 +19,4 @@ from quorum.batteries.lock import Lock as Lock
 from quorum.batteries.lock import Locks as Locks
 from quorum.batteries.lock import Token as Token
 from quorum.batteries.lock import hold as hold
-from quorum.batteries.lock import lead as lead
 from quorum.batteries.value import Value as Value

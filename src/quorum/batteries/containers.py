@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Final, Generic, TypeVar
+from collections.abc import Coroutine
+from typing import Any, Final, Generic, TypeAlias, TypeVar, overload
 
 from attrs import define, field
 
 from quorum import Client, Replica, command
 from quorum.batteries.sizes import fits_into_result, size_in_result
+from quorumkit.bridge.callers import Facade
+from quorumkit.bridge.from_asyncio import AsyncioCallers
+from quorumkit.bridge.from_threads import ThreadCallers, is_blocking
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -145,12 +149,32 @@ class Queue(Generic[V]):
         return len(self.items)
 
 
-async def wait_item(queue: Replica[Queue[V]] | Client) -> V:
-    """Take the first item of a queue; wait until there is one.
+TrioQueue: TypeAlias = Replica[Queue[V]] | Client
 
-    The queue may also be one of `quorum.aio`. A call that is cancelled, or times out,
-    takes nothing: an item that was on its way returns to the front (see `Replica.do_or_undo`).
+
+@overload
+def wait_item(
+    queue: TrioQueue[V] | Facade[AsyncioCallers, TrioQueue[V]],
+) -> Coroutine[Any, Any, V]: ...
+@overload
+def wait_item(queue: Facade[ThreadCallers, TrioQueue[V]]) -> V: ...
+def wait_item(queue: Any) -> Any:
+    """Take the first item of a queue; wait until there is one. Await it in trio and asyncio.
+
+    A call that is cancelled, or times out, takes nothing: an item that was on its way returns to
+    the front (see `Replica.do_or_undo`).
     """
+    return _wait_item_in_thread(queue) if is_blocking(queue) else _wait_item(queue)
+
+
+def _wait_item_in_thread(queue: Any) -> Any:
+    while True:
+        next(filter(None, queue.watch(Queue.__len__)))
+        for item in queue.do_or_undo(_take, _put_back):
+            return item
+
+
+async def _wait_item(queue: TrioQueue[V]) -> V:
     while True:
         async for length in queue.watch(Queue.__len__):
             if length:
@@ -159,10 +183,10 @@ async def wait_item(queue: Replica[Queue[V]] | Client) -> V:
             return item
 
 
-async def _take(queue: Replica[Queue[V]] | Client) -> list[V]:
+async def _take(queue: TrioQueue[V]) -> list[V]:
     return await queue.do(Queue.take)
 
 
-async def _put_back(queue: Replica[Queue[V]] | Client, items: list[V]) -> None:
+async def _put_back(queue: TrioQueue[V], items: list[V]) -> None:
     if items:
         await queue.do(Queue.put_back, items)

@@ -1,7 +1,6 @@
-"""A distributed lock with a lease and fencing tokens, and leader election based on it.
+"""A distributed lock with a lease and fencing tokens.
 
 async with hold(lock) as token: ...        # this block alone, once
-await lead(lock, work)                     # work(token), whenever it is our turn
 async with hold(locks, name="pump"): ...   # one of many locks, by name
 
 **The lease** frees the lock when its holder crashes. It lasts for some seconds of cluster time, and
@@ -20,11 +19,15 @@ ones are higher.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    suppress,
+)
 from functools import partial
-from logging import WARNING
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeAlias, overload
 
 import trio
 from attrs import define, field
@@ -40,7 +43,9 @@ from quorum import (
     Unavailable,
     command,
 )
-from quorum.log import log_event
+from quorumkit.bridge.callers import Facade
+from quorumkit.bridge.from_asyncio import AsyncioCallers
+from quorumkit.bridge.from_threads import ThreadCallers
 from quorumkit.leased import Leased
 from quorumkit.nursery import background_tasks
 
@@ -190,6 +195,11 @@ class Locks:
         self.recovered_at = at.time
 
 
+TrioLock: TypeAlias = Replica[Lock] | Replica[Locks] | Client
+AsyncioLock: TypeAlias = Facade[AsyncioCallers, TrioLock]
+ThreadLock: TypeAlias = Facade[ThreadCallers, TrioLock]
+
+
 def _recovery_wait(recovered_at: float | None, at: Moment) -> float:
     """Return the seconds for which a holder from before the recovery may still run."""
     if recovered_at is None:
@@ -267,21 +277,25 @@ async def _leave_as_it_is(_lock: object, _result: None) -> None:
     """Do nothing: a release is not undone."""
 
 
-@asynccontextmanager
-async def hold(
-    lock: Replica[Lock] | Replica[Locks] | Client,
-    *,
-    name: str | None = None,
-    holder: str = "",
-    lease: float = LEASE,
-) -> AsyncIterator[Token]:
+@overload
+def hold(
+    lock: TrioLock | AsyncioLock, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> AbstractAsyncContextManager[Token]: ...
+@overload
+def hold(
+    lock: ThreadLock, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> AbstractContextManager[Token]: ...
+def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE) -> Any:
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
     A caller that is cancelled while it waits takes nothing. The lock is released only after the
     block has ended. During an outage, the release follows when a majority answers again.
 
+    With `quorum.blocking` write a plain `with`. A thread cannot be cancelled, so it calls
+    `token.check()` before each step, and gets the errors when its block ends.
+
     Args:
-        lock: a replica or a client of `Lock` or `Locks`.
+        lock: a replica or a client of `Lock` or `Locks`, for trio, asyncio or threads.
         name: selects one lock of `Locks`.
         holder: the holder's name, for display; by default the server's name, or "client".
         lease: seconds until the lock expires if the holder crashes. It must be much longer than an
@@ -296,8 +310,22 @@ async def hold(
         Stopped: the local server has stopped. The block was cancelled.
 
     """
+    check_lease(lease)
+    if isinstance(lock, Facade):
+        return lock.callers.enter(_hold(lock.inner, name, holder, lease))
+    return _hold(lock, name, holder, lease)
+
+
+def check_lease(lease: float) -> None:
+    """Raise `ValueError` unless a lease can be so many seconds long."""
     if not lease > 0:
         raise ValueError(f"lease is {lease} s, must be above 0; the lock was not acquired")
+
+
+@asynccontextmanager
+async def _hold(
+    lock: TrioLock, name: str | None, holder: str, lease: float
+) -> AsyncIterator[Token]:
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
     one = _LockReference(lock, name, holder, lease)
     number, asked = await _acquire(one)
@@ -312,29 +340,6 @@ async def hold(
         token.end()
         if not token.is_used_elsewhere:
             await one.release(number)
-
-
-async def lead(
-    lock: Replica[Lock] | Replica[Locks] | Client,
-    work: Callable[[Token], Awaitable[object]],
-    *,
-    name: str | None = None,
-    holder: str = "",
-    lease: float = LEASE,
-) -> None:
-    """Run `work(token)` while holding the lock, so that only one caller runs it at a time.
-
-    `work` is cancelled when the lease is lost, and restarted when the lock is acquired again. If it
-    returns or raises, this function does the same, and another caller takes over.
-    """
-    while True:
-        try:
-            async with hold(lock, name=name, holder=holder, lease=lease) as token:
-                await work(token)
-                return
-        except (LeaseLost, ClusterRecovered) as lost:
-            log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
-            await trio.sleep(EXPIRY_MARGIN)
 
 
 async def _acquire(lock: _LockReference) -> tuple[int, float]:

@@ -9,8 +9,9 @@ One of three servers. All of them get the same --members:
     quorum serve shop:Shop --data-dir /var/lib/shop --name ann --http 10.0.0.1:7080 \
         --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
 
-A server whose name is not in --members waits until `quorum members ... add` adds it.
-Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
+The cluster is founded when all members run. A server whose name is not in --members waits until
+`quorum members ... add` adds it. Options replace variables such as QUORUM_NAME, which replace
+the settings of the file --config.
 
 The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
 invalid arguments.
@@ -19,9 +20,9 @@ invalid arguments.
 from __future__ import annotations
 
 import logging
+import os
 import sys
 from argparse import ArgumentParser, Namespace
-from contextlib import suppress
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Final
@@ -29,10 +30,9 @@ from typing import Any, Final
 import trio
 
 from quorum.cli.monitoring import Monitoring
-from quorum.errors import ConfigError, MachineFailed, ProposalError, QuorumError
-from quorum.settings import Settings, make_settings, parse_members, read_settings
-from quorum.trio.replica import open_replica
-from quorum.trio.server import Server
+from quorum.errors import ConfigError, MachineFailed, QuorumError
+from quorum.settings import PREFIX
+from quorum.trio.serve import serve
 from quorumkit.addresses import parse_address
 from quorumkit.listeners import open_tcp_listeners
 from quorumkit.nursery import background_tasks
@@ -41,16 +41,13 @@ from quorumkit.system import STOP_SIGNALS
 ONLY_NAME: Final = "n1"
 """The default name of a server that is a cluster by itself."""
 
-HAND_OVER_TIMEOUTS: Final = 2
-"""Election timeouts for which a leader that is about to stop tries to find a successor."""
-
 
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
         state = _load(options.state)
         logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
-        trio.run(_serve, state, _settings(options, state), options.http)
+        trio.run(_serve, state, _settings(options), options.http)
     except MachineFailed:
         raise  # its traceback leads into the application's code
     except (QuorumError, OSError) as error:
@@ -59,27 +56,15 @@ def run(options: Namespace) -> int:
     return 0
 
 
-async def _serve(state: object, settings: Settings, http: tuple[str, int] | None) -> None:
+async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] | None) -> None:
     with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
-        async with (
-            open_replica(settings.name, state, **settings.parts()) as replica,
-            background_tasks() as nursery,
-        ):
+        async with serve(state, **settings) as replica, background_tasks() as nursery:
             if http is not None:
                 listeners = await open_tcp_listeners(http)
                 nursery.start_soon(
                     trio.serve_listeners, Monitoring(replica.server).answer, listeners
                 )
             await anext(signals)
-            with trio.move_on_after(HAND_OVER_TIMEOUTS * settings.raft.election_timeout):
-                await _hand_over(replica.server)
-
-
-async def _hand_over(server: Server) -> None:
-    """Pass leadership on, so that clients need not wait for an election."""
-    if server.is_leader and len(server.statistics().members.voters) > 1:
-        with suppress(ProposalError):
-            await server.transfer_leadership()
 
 
 def _load(target: str) -> object:
@@ -98,28 +83,16 @@ def _load(target: str) -> object:
     return make()
 
 
-def _settings(options: Namespace, state: object) -> Settings:
-    """Combine the options, the variables and the file, and add the defaults of this command."""
-    found, source = read_settings(options.config, environment="QUORUM_")
-    for name in ("name", "cluster", "directory", "members", "listen"):
-        if getattr(options, name) is not None:
-            found[name] = getattr(options, name)
+def _settings(options: Namespace) -> dict[str, Any]:
+    """Return the arguments of `serve`. With --listen, and members from nowhere, it is alone."""
+    names = "name", "cluster", "directory", "members", "listen", "file"
+    given = {name: getattr(options, name) for name in names}
     tls: dict[str, Any] = dict(zip(("certificate", "key", "authority"), options.tls, strict=False))
     if options.tls_clients:
         tls["clients"] = options.tls_clients
-    if tls:
-        found["tls"] = found.get("tls", {}) | tls
-    found.setdefault("cluster", type(state).__name__.lower())
-    if "directory" not in found:
-        raise ConfigError("--data-dir is missing")
-    if "members" not in found and options.config is None:
-        if "listen" not in found:
-            raise ConfigError("give --members, or --listen for a cluster of one server")
-        found["members"] = {found.setdefault("name", ONLY_NAME): found["listen"]}
-    for name, address in parse_members(found.get("members", {})).items():
-        if address == found.get("listen"):
-            found.setdefault("name", name)
-    return make_settings(found, f"the options, {source}")
+    if options.listen and not (options.members or options.file or f"{PREFIX}MEMBERS" in os.environ):
+        given["members"] = {options.name or os.getenv(f"{PREFIX}NAME", ONLY_NAME): options.listen}
+    return given | {"tls": tls or None}
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -134,5 +107,5 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--tls", nargs=3, default=(), metavar=("CERT", "KEY", "CA"), help="PEM files")
     add("--tls-clients", metavar="NAME,...", help="names in the certificates of clients")
-    add("--config", type=Path, metavar="FILE", help="TOML; see `quorum.settings`")
+    add("--config", dest="file", type=Path, help="TOML; see `quorum.serve`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))

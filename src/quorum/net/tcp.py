@@ -94,6 +94,9 @@ class TcpLinks:
         bootstrap_wait: seconds for which a server with an empty disk that is the only founding
             member waits for calls of its former cluster. None: two election timeouts and half a
             second, or no time on port 0, which no other server can know.
+        await_founders: a server with an empty disk bootstraps only after all founding members have
+            answered. Otherwise a majority with empty disks does, even while a cluster's last
+            survivor is down.
         random: varies the pauses between attempts to connect.
 
     Raises:
@@ -113,6 +116,7 @@ class TcpLinks:
         tls: Tls | None = None,
         snapshot_rate: float | None = None,
         bootstrap_wait: float | None = None,
+        await_founders: bool = False,
         random: Random | None = None,
     ) -> None:
         if (listen is None) == (listener is None):
@@ -150,7 +154,7 @@ class TcpLinks:
             has_new_port = listen is not None and listen[1] == 0
             usual = 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
             bootstrap_wait = 0.0 if has_new_port else usual
-        self._bootstrap_wait = bootstrap_wait
+        self._bootstrap_wait, self._await_founders = bootstrap_wait, await_founders
         self._peers: dict[NodeId, Peer] = {}
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
@@ -239,14 +243,14 @@ class TcpLinks:
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
         """See `FindsCluster`: give unknown peers time to call, and ask all known addresses.
 
-        A founder is asked once, because a majority of the founders must be able to bootstrap
-        without the others. For any other peer only a closed port proves at once that it is down.
+        With `await_founders` a founder is asked until it answers, and otherwise once. For any
+        other peer only a closed port proves at once that it is down.
         """
         found: tuple[NodeId, ClusterId] | None = None
 
         async def ask(peer: Peer) -> None:
             nonlocal found
-            if cluster_id := await self._ask_cluster_id(peer, insist=peer.name not in founders):
+            if cluster_id := await self._ask_cluster_id(peer, is_founder=peer.name in founders):
                 found = peer.name, cluster_id
                 nursery.cancel_scope.cancel()
 
@@ -257,7 +261,7 @@ class TcpLinks:
                     nursery.start_soon(ask, peer)
         return found
 
-    async def _ask_cluster_id(self, peer: Peer, *, insist: bool) -> ClusterId:
+    async def _ask_cluster_id(self, peer: Peer, *, is_founder: bool) -> ClusterId:
         """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
         deadline = trio.current_time() + SEARCH_SECONDS
         while not self._hello().identity.cluster_id:
@@ -266,7 +270,7 @@ class TcpLinks:
             except (OSError, QuorumError) as error:
                 is_silent = isinstance(error.__cause__, trio.TooSlowError)
                 may_live = is_silent or (trio.current_time() < deadline and not _is_refusal(error))
-                if not (insist and may_live):
+                if not (self._await_founders if is_founder else may_live):
                     break
                 why = "it may belong to a living cluster, so this server does not bootstrap yet"
                 self._log_unreachable(peer, f"{error}; {why}")

@@ -177,6 +177,11 @@ class ThreadIterator(Iterator[T]):
             raise StopIteration from None
 
 
+def is_blocking(value: object) -> bool:
+    """Return True for a facade whose methods block, such as a replica of `quorum.blocking`."""
+    return isinstance(value, Facade) and isinstance(value.callers, ThreadCallers)
+
+
 def blocking(
     method: Callable[Concatenate[S, P], Awaitable[T]], *, writes: bool = True
 ) -> Callable[Concatenate[Facade[ThreadCallers, S], P], T]:

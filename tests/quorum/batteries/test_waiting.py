@@ -192,7 +192,7 @@ def test_an_asyncio_block_is_cancelled_before_the_next_one_begins():
     async def work(lock, has_begun):
         while not has_begun.is_set():
             with suppress(LeaseLost):
-                async with lock.block(hold, lease=1.0):
+                async with hold(lock, lease=1.0):
                     inside.append("begin")
                     has_begun.set()
                     try:
@@ -228,7 +228,7 @@ def test_an_asyncio_block_is_cancelled_while_the_trio_thread_is_busy():
     async def main():
         async with aio.open_replica("ann", Lock(), **alone()) as lock:
             with pytest.raises(LeaseLost):  # noqa: PT012 - the block is what raises
-                async with lock.block(hold, lease=0.2):
+                async with hold(lock, lease=0.2):
                     busy = asyncio.create_task(lock.server.look(lambda: has_ended.wait(30)))
                     try:
                         await asyncio.Event().wait()
@@ -251,7 +251,7 @@ def test_a_thread_notices_the_loss_while_the_trio_thread_is_busy():
     with (
         blocking.open_replica("ann", Lock(), **alone()) as lock,
         pytest.raises(LeaseLost),
-        lock.block(hold, lease=1.0) as token,
+        hold(lock, lease=1.0) as token,
     ):
         lock.server.look(lambda: wait_for_loss(token))
 
@@ -265,7 +265,7 @@ def test_a_lock_is_not_released_while_its_thread_still_runs():
         )
         client = blocking.connect([links.address]).open()
         stack.enter_context(suppress(Stopped))
-        token = stack.enter_context(client.block(hold, lease=1000))
+        token = stack.enter_context(hold(client, lease=1000))
         client.close()
 
         with pytest.raises(LeaseLost):

@@ -110,8 +110,8 @@ def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
     ("arguments", "words"),
     [
         (["serve", "no_such_module:Shop"], "cannot be loaded, No module named"),
-        (SERVE, "--data-dir is missing"),
-        ([*SERVE, "--data-dir", "unused"], "give --members, or --listen"),
+        (SERVE, "directory is missing"),
+        ([*SERVE, "--data-dir", "unused"], "members is missing"),
         ([*SERVE, "--data-dir", "unused", "--members", "a=127.0.0.1:1"], "name is missing"),
     ],
 )
@@ -137,4 +137,4 @@ def test_the_installed_command_finds_a_module_in_the_working_directory(tmp_path)
 
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
 
-    assert (1, "error: --data-dir is missing\n") == (done.returncode, done.stderr)
+    assert (1, "error: directory is missing") == (done.returncode, done.stderr.split(",")[0])

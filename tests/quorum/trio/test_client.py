@@ -315,7 +315,7 @@ async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, m
         leases = client.part(lambda app: app.leases)
         change = next(Changes(leases, after=leases.do(Leases.put, "k", "v", 0.2)))
         lock = client.part(lambda app: app.lock)
-        with lock.block(hold):
+        with hold(lock):
             assert not lock.read(Lock.is_free)
         client.close()
         return change, asyncio.run(in_asyncio())
@@ -325,7 +325,7 @@ async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, m
         leases = client.part(lambda app: app.leases)
         change = await anext(Changes(leases, after=await leases.do(Leases.put, "k", "v", 0.2)))
         lock = client.part(lambda app: app.lock)
-        async with lock.block(hold):
+        async with hold(lock):
             assert not await lock.read(Lock.is_free)
         await client.close()
         return change

@@ -75,6 +75,8 @@ class Statistics:
     """This server differed from the majority before its restart, and was not compared since."""
     keeps_up: bool = False
     """The state machine has applied all that was committed an election timeout or two ago."""
+    searching: bool = False
+    """This server has no data, and still asks the others whether a cluster exists."""
     promotes_learners: bool = False
     """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
 
@@ -113,6 +115,7 @@ def statistics_of(state: State) -> Statistics:
         vote_counts=readiness.vote_counts(state),
         lost=readiness.lost_majority(state),
         awaited_cluster="" if log.last_index else state.known_cluster,
+        searching=state.searching and not log.last_index,
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
         compared=state.comparison.agreed,

@@ -1,0 +1,215 @@
+"""Leader election: a job that runs in one process at a time, which is the holder of a lock.
+
+async with leading(lock, job): ...   # in the background, for as long as the block
+await lead(lock, job)                # in this task, until the job has ended
+
+The holder need not be Raft's leader, so the job goes on through Raft's elections.
+
+Trio and asyncio run the job in their own loop, and cancel it. For `quorum.blocking` the job is a
+plain function, which calls `token.check()` before each step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
+from functools import partial
+from inspect import iscoroutine
+from logging import ERROR, WARNING
+from math import inf
+from typing import Any, Final, TypeAlias, overload
+
+import trio
+
+from quorum import ClusterRecovered
+from quorum.batteries.lock import (
+    EXPIRY_MARGIN,
+    LEASE,
+    AsyncioLock,
+    LeaseLost,
+    ThreadLock,
+    Token,
+    TrioLock,
+    check_lease,
+    hold,
+)
+from quorum.log import log_event
+from quorumkit.bridge.callers import Facade
+from quorumkit.bridge.from_threads import is_blocking
+from quorumkit.nursery import background_tasks
+
+AsyncJob: TypeAlias = Callable[[Token], Awaitable[object]]
+ThreadJob: TypeAlias = Callable[[Token], object]
+
+RESTART_SECONDS: Final = 5.0
+"""The pause after a job of `leading` has failed, in which other processes get their turn."""
+
+
+@overload
+def lead(
+    lock: TrioLock | AsyncioLock,
+    job: AsyncJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> Coroutine[Any, Any, None]: ...
+@overload
+def lead(
+    lock: ThreadLock,
+    job: ThreadJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> None: ...
+def lead(
+    lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> Coroutine[Any, Any, None] | None:
+    """Run `job(token)` while holding the lock, so that only one caller runs it at a time.
+
+    The job is cancelled when the lease is lost, and restarted when the lock is acquired again. If
+    it returns or raises, this function does the same, and another caller takes over. An error is
+    also logged, because nothing may await this call. See `hold` for the arguments.
+    """
+    turn = partial(hold, lock, name=name, holder=holder, lease=lease)
+    if not is_blocking(lock):
+        return _lead(turn, job)
+    while True:
+        with _logging_errors(), turn() as token:
+            _call(job, token)
+            return None
+        time.sleep(EXPIRY_MARGIN)
+
+
+@overload
+def leading(
+    lock: TrioLock | AsyncioLock,
+    job: AsyncJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> AbstractAsyncContextManager[None]: ...
+@overload
+def leading(
+    lock: ThreadLock,
+    job: ThreadJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> AbstractContextManager[None]: ...
+def leading(
+    lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> AbstractAsyncContextManager[None] | AbstractContextManager[None]:
+    """Take part in the election in the background, and run `job(token)` whenever elected.
+
+    The block begins at once. At its end the job is cancelled and awaited, and the lock is released.
+
+    A job that raises is logged with its traceback. Another process takes over, and this one takes
+    part again after five seconds. A job that returns keeps the lock, so it runs once for each
+    holder. See `hold` for the arguments.
+    """
+    check_lease(lease)
+    if is_blocking(lock):
+        manager = leading(lock.inner, _in_thread(job), name=name, holder=holder, lease=lease)
+        return lock.callers.enter(manager)
+    turn = partial(hold, lock, name=name, holder=holder, lease=lease)
+    in_background = _asyncio_task if isinstance(lock, Facade) else _trio_task
+    return in_background(partial(_keep_leading, turn, job))
+
+
+async def _lead(turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob) -> None:
+    while True:
+        with _logging_errors():
+            async with turn() as token:
+                await job(token)
+                return
+        await _sleep(EXPIRY_MARGIN)
+
+
+async def _keep_leading(
+    turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob
+) -> None:
+    async def run_and_stay(token: Token) -> None:
+        try:
+            await job(token)
+        except asyncio.CancelledError as error:
+            await _sleep(0)  # raises if this task is the one that was cancelled
+            raise RuntimeError("the job has awaited something that was cancelled") from error
+        await _sleep(inf)
+
+    while True:
+        with suppress(Exception):  # it has been logged
+            await _lead(turn, run_and_stay)
+        await _sleep(RESTART_SECONDS)
+
+
+@contextmanager
+def _logging_errors() -> Iterator[None]:
+    """Log an error of a turn. Raise it, unless it only means that the lock is gone."""
+    try:
+        yield
+    except (LeaseLost, ClusterRecovered) as lost:
+        log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+    except Exception as error:
+        text = "the leader's job has failed: %(error)s"
+        log_event(ERROR, "job_failed", text, error=repr(error), exc_info=error)
+        raise
+
+
+async def _sleep(seconds: float) -> None:
+    """Sleep in trio or asyncio. Repeat a cancellation of asyncio that the job has swallowed."""
+    if trio.lowlevel.in_trio_task():
+        await trio.sleep(seconds)
+    elif (task := asyncio.current_task()) and task.cancelling():
+        raise asyncio.CancelledError
+    elif seconds == inf:
+        await asyncio.Event().wait()
+    else:
+        await asyncio.sleep(seconds)
+
+
+def _call(job: ThreadJob, token: Token) -> None:
+    if iscoroutine(result := job(token)):
+        result.close()
+        raise TypeError("the job is async, and did not run: take its lock from `quorum.aio`")
+
+
+def _in_thread(job: ThreadJob) -> AsyncJob:
+    """Wrap a job for trio. A cancellation ends the token, and waits for the thread."""
+
+    def run(token: Token) -> None:
+        try:
+            _call(job, token)
+        except LeaseLost:
+            trio.from_thread.check_cancelled()  # the end of the block is no loss
+            raise
+
+    return lambda token: trio.to_thread.run_sync(run, token, limiter=trio.CapacityLimiter(1))
+
+
+@asynccontextmanager
+async def _trio_task(run: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
+    async with background_tasks() as nursery:
+        nursery.start_soon(run)
+        yield
+
+
+@asynccontextmanager
+async def _asyncio_task(run: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
+    task = asyncio.create_task(run())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.wait([task])

@@ -1,0 +1,109 @@
+"""The usual way to start a server: a replicated object with a directory and a port."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from logging import ERROR
+from pathlib import Path
+from typing import Final, TypeVar
+
+import trio
+
+from quorum.config import Config
+from quorum.core.messages import NodeId
+from quorum.errors import ProposalError
+from quorum.log import log_event
+from quorum.net.tls import Tls
+from quorum.settings import load_settings
+from quorum.trio.replica import Replica, open_replica
+from quorum.trio.server import Server
+
+S = TypeVar("S")
+
+HAND_OVER_TIMEOUTS: Final = 2
+"""Election timeouts for which a leader that is about to stop tries to find a successor."""
+
+
+@asynccontextmanager
+async def serve(
+    state: S,
+    *,
+    name: NodeId | None = None,
+    directory: str | Path | None = None,
+    members: Mapping[NodeId, str] | str | None = None,
+    listen: str | None = None,
+    cluster: str | None = None,
+    raft: Config | None = None,
+    tls: Tls | None = None,
+    file: str | Path | None = None,
+    timeout: float | None = None,  # noqa: ASYNC109 - it limits each call, not this function
+    exit_on_failure: bool = False,
+) -> AsyncIterator[Replica[S]]:
+    """Run one server of a replicated object for as long as the `async with` block.
+
+    A setting that is no argument comes from its variable (`QUORUM_NAME`, `QUORUM_DIRECTORY`,
+    `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_TLS_KEY` and so on), or else from `file`.
+
+    The block begins at once, and calls wait for a leader. The cluster is founded only when all
+    `members` have answered and none of them knows an earlier one, so servers that have lost their
+    directories wait for the others. From then on a majority is enough. At the end of the block a
+    leader passes its leadership on.
+
+    Args:
+        state: a new object whose class marks its commands; see `open_replica`.
+        name: this server's name; by default the member whose address is `listen`.
+        directory: this server's own directory, which is created if necessary.
+        members: the first members, as `"ann=10.0.0.1:7000,bob=..."` or as a mapping. All servers
+            get the same ones. A server that is not listed waits until it is added.
+        listen: `host:port` for servers and for `quorum.connect`; by default as in `members`.
+        cluster: the cluster's name; by default that of the class, in lower case.
+        raft: timeouts and limits.
+        tls: without it, anyone who reaches the port can change the data.
+        file: a TOML file with these settings; `members`, `raft` and `tls` are tables.
+        timeout: seconds after which a call without success fails; see `open_replica`.
+        exit_on_failure: send SIGTERM to this process if the server fails, for example with its
+            disk. Set it in a `lifespan`, whose errors do not end a web server.
+
+    Raises:
+        ConfigError: a setting is missing or invalid; nothing was started.
+        OSError: the port is in use.
+        QuorumError: the directory cannot be used, or the server failed and cancelled the block.
+
+    """
+    settings = load_settings(
+        file,
+        default_cluster=type(state).__name__.lower(),
+        name=name,
+        directory=directory,
+        members=members,
+        listen=listen,
+        cluster=cluster,
+        raft=raft,
+        tls=tls,
+    )
+    parts, was_cancelled = settings.parts(await_founders=True), False
+    try:
+        async with open_replica(settings.name, state, timeout=timeout, **parts) as replica:
+            try:
+                yield replica
+            except BaseException as error:
+                was_cancelled = not isinstance(error, Exception)
+                raise
+            with trio.move_on_after(HAND_OVER_TIMEOUTS * settings.raft.election_timeout):
+                await _hand_over(replica.server)
+    except Exception as error:
+        if was_cancelled and exit_on_failure:  # so this is not an error of the block itself
+            text = "%(server)s has failed, and ends its process: %(error)s"
+            log_event(ERROR, "exiting", text, server=settings.name, error=str(error))
+            os.kill(os.getpid(), signal.SIGTERM)
+        raise
+
+
+async def _hand_over(server: Server) -> None:
+    """Pass leadership on, so that clients need not wait for an election."""
+    if server.is_leader and len(server.statistics().members.voters) > 1:
+        with suppress(ProposalError):
+            await server.transfer_leadership()

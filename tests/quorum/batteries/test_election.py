@@ -1,0 +1,184 @@
+"""`lead` and `leading` are called in the same way in trio, asyncio and threads."""
+
+import asyncio
+import queue
+import time
+from contextlib import suppress
+
+import pytest
+import trio
+
+from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking, open_replica
+from quorum.batteries import Lock, Queue, election, lead, leading, wait_item
+from quorum.testing import open_cluster
+
+in_both_loops = pytest.mark.parametrize(
+    ("run", "loop", "open_replica"),
+    [(trio.run, trio, open_replica), (lambda main: asyncio.run(main()), asyncio, aio.open_replica)],
+    ids=["trio", "asyncio"],
+)
+
+
+def alone():
+    storage = MemoryStorage(members=Members(voters=("ann",)))
+    return {"storage": storage, "links": MemoryNetwork().link("ann")}
+
+
+def failures(caplog):
+    return [type(one.exc_info[1]) for one in caplog.records if one.event == "job_failed"]
+
+
+@pytest.fixture
+def short_pause(monkeypatch):
+    monkeypatch.setattr(election, "RESTART_SECONDS", 0.01)
+
+
+@in_both_loops
+def test_lead_logs_and_raises_the_error_of_its_job(run, loop, open_replica, caplog):
+    """In a task that is never awaited, the log is all there is."""
+
+    async def job(token):
+        raise KeyError(token)
+
+    async def main():
+        async with open_replica("ann", Lock(), **alone()) as lock:
+            with pytest.raises(KeyError):
+                await lead(lock, job)
+            assert await lock.read(Lock.is_free)
+
+    run(main)
+    assert [KeyError] == failures(caplog)
+
+
+@in_both_loops
+def test_leading_restarts_a_failed_job_and_ends_it(run, loop, open_replica, caplog, short_pause):
+    """The second run has a higher token, and has ended when the block has."""
+    tokens = []
+
+    async def main():
+        is_running = loop.Event()
+
+        async def job(token):
+            tokens.append(token)
+            if len(tokens) == 1:
+                raise KeyError
+            is_running.set()
+            try:
+                await loop.Event().wait()
+            finally:
+                tokens.append(None)
+
+        async with open_replica("ann", Lock(), **alone()) as lock:
+            async with leading(lock, job):
+                await is_running.wait()
+            assert [None] == tokens[2:]
+            assert await lock.read(Lock.is_free)
+
+    run(main)
+    assert tokens[0] < tokens[1]
+    assert [KeyError] == failures(caplog)
+
+
+async def test_a_job_that_returns_runs_once_for_each_holder(autojump_clock):
+    """The other server runs it only after the holder is cut off."""
+    tokens = []
+
+    async def job(token):
+        tokens.append(token)
+
+    async with (
+        open_cluster(Lock) as cluster,
+        leading(cluster.replicas["n1"], job),
+        leading(cluster.replicas["n2"], job),
+    ):
+        await trio.sleep(40)
+        assert 1 == len(tokens)
+        cluster.network.isolate(cluster.replicas["n3"].peek(lambda lock: lock.holder))
+        await trio.sleep(40)
+        assert 2 == len(tokens)
+        cluster.network.heal()
+
+
+@pytest.mark.parametrize("instead", [None, KeyError])
+def test_an_asyncio_job_that_swallows_its_cancellation_does_not_prevent_the_end(instead):
+    """It returns, or raises another error."""
+
+    async def main():
+        is_running = asyncio.Event()
+
+        async def job(_token):
+            is_running.set()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            if instead:
+                raise instead
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            async with leading(lock, job):
+                await is_running.wait()
+            assert await lock.read(Lock.is_free)
+
+    asyncio.run(main())
+
+
+def test_an_asyncio_job_that_awaits_a_cancelled_task_has_failed(caplog, short_pause):
+    """Its `CancelledError` must not end the election silently."""
+
+    async def main():
+        runs = asyncio.Queue()
+
+        async def job(token):
+            runs.put_nowait(token)
+            (future := asyncio.Future()).cancel()
+            await future
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job):
+            assert await runs.get() < await asyncio.wait_for(runs.get(), 60)
+
+    asyncio.run(main())
+    assert RuntimeError in failures(caplog)
+
+
+def test_a_thread_leads_until_its_token_has_ended(caplog, short_pause):
+    """A failed job is restarted. The end of the block waits for the thread, and is no failure."""
+    events, tokens = queue.Queue(), []
+
+    def job(token):
+        tokens.append(token)
+        if len(tokens) == 1:
+            raise KeyError
+        events.put("running")
+        try:
+            while True:
+                token.check()
+                time.sleep(0.01)
+        finally:
+            events.put("ended")
+
+    with blocking.open_replica("ann", Lock(), **alone()) as lock:
+        with leading(lock, job):
+            assert "running" == events.get(timeout=60)
+        assert "ended" == events.get_nowait()
+        lead(lock, tokens.append)
+
+    assert tokens[0] < tokens[1] < tokens[2]
+    assert [KeyError] == failures(caplog)
+    assert "lease_lost" not in {one.event for one in caplog.records}
+
+
+def test_a_thread_refuses_an_async_job():
+    """It would never run."""
+    with (
+        blocking.open_replica("ann", Lock(), **alone()) as lock,
+        pytest.raises(TypeError, match=r"quorum\.aio"),
+    ):
+        lead(lock, asyncio.sleep)
+
+
+def test_a_thread_waits_for_an_item():
+    """A wait that times out takes nothing."""
+    with blocking.open_replica("ann", Queue[int](), **alone()) as items:
+        with pytest.raises(TimeoutError), blocking.fail_after(0.05):
+            wait_item(items)
+        items.do(Queue.put, 0)
+        assert 0 == wait_item(items)

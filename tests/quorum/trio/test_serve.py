@@ -1,0 +1,109 @@
+"""`serve`: one call starts a server, in trio, asyncio and threads, and founds one cluster only."""
+
+import asyncio
+import errno
+import os
+import shutil
+import signal
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+from benchmarks.cluster import free_ports
+from quorum import Config, ConfigError, StorageError, aio, blocking, serve
+from quorum.batteries import Counter
+from quorum.health import check
+from quorum.storage.journal_storage import JournalStorage
+
+FAST = Config(heartbeat=0.02, election_timeout=0.1)
+
+
+@pytest.fixture
+def environment(tmp_path, monkeypatch):
+    """The variables of a cluster of one server."""
+    monkeypatch.setenv("QUORUM_NAME", "ann")
+    monkeypatch.setenv("QUORUM_DIRECTORY", str(tmp_path / "ann"))
+    monkeypatch.setenv("QUORUM_MEMBERS", "ann=127.0.0.1:0")
+
+
+def test_trio_asyncio_and_threads_start_the_same_server(environment):
+    """It has its settings from the environment, and keeps its state."""
+
+    async def add(serve):
+        async with serve(Counter()) as counter:
+            return await counter.do(Counter.add, 1)
+
+    assert (1, 2) == (trio.run(add, serve), asyncio.run(add(aio.serve)))
+    with blocking.serve(Counter()) as counter:
+        assert 3 == counter.do(Counter.add, 1)
+
+
+@pytest.mark.parametrize("setting", ["name", "directory", "members"])
+def test_a_missing_setting_is_named_with_its_variable(environment, monkeypatch, setting):
+    """Copies that lack their members must not each become a cluster."""
+    monkeypatch.delenv(variable := f"QUORUM_{setting.upper()}")
+    with pytest.raises(ConfigError, match=f"{setting} is missing.*{variable}"):
+        blocking.serve(Counter()).open()
+
+
+@pytest.mark.long
+async def test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_down(tmp_path):
+    """It says for whom it waits, and learns of the first cluster when the survivor returns."""
+    members = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+
+    async def start(stack, names):
+        return [
+            await stack.enter_async_context(
+                serve(Counter(), name=name, directory=tmp_path / name, members=members, raft=FAST)
+            )
+            for name in names
+        ]
+
+    async with AsyncExitStack() as stack:
+        *_, survivor = await start(stack, "abc")
+        await survivor.server.wait_leader()
+        await survivor.do(Counter.add, 1)
+        first = survivor.server.statistics().cluster_id
+    for name in "ab":
+        shutil.rmtree(tmp_path / name)
+
+    async with AsyncExitStack() as stack:
+        wiped, _ = await start(stack, "ab")
+        await trio.sleep(20 * FAST.election_timeout)
+        assert "" == wiped.server.statistics().cluster_id
+        assert "start all of them" in check(wiped.server.statistics()).why
+
+        await start(stack, "c")
+        with trio.fail_after(60):
+            while wiped.server.statistics().awaited_cluster != first:  # noqa: ASYNC110
+                await trio.sleep(0.05)
+
+
+@pytest.mark.parametrize("exits", [True, False])
+def test_a_failed_server_ends_the_process_on_request(environment, monkeypatch, exits):
+    """It sends SIGTERM, which makes web servers shut down."""
+    signals = []
+    monkeypatch.setattr(os, "kill", lambda *call: signals.append(call))
+
+    async def fail(*_arguments, **_options):
+        raise StorageError(os.strerror(errno.EIO))
+
+    async def main():
+        async with aio.serve(Counter(), exit_on_failure=exits) as counter:
+            await counter.do(Counter.add, 1)
+            monkeypatch.setattr(JournalStorage, "persist_nowait", lambda *_: False)
+            monkeypatch.setattr(JournalStorage, "persist", fail)
+            await counter.do(Counter.add, 1)
+
+    with pytest.raises(StorageError):
+        asyncio.run(main())
+    assert [(os.getpid(), signal.SIGTERM)] * exits == signals
+
+
+async def test_an_error_of_the_block_does_not_end_the_process(environment, monkeypatch):
+    """The caller may handle it."""
+    monkeypatch.setattr(os, "kill", lambda *_: pytest.fail("a signal was sent"))
+    with pytest.raises(KeyError):
+        async with serve(Counter(), exit_on_failure=True):
+            raise KeyError
