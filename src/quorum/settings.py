@@ -38,6 +38,8 @@ from quorum.storage.journal_storage import JournalStorage
 from quorumkit.addresses import Address, parse_address
 from quorumkit.settings import make, read
 
+__all__ = ["Parts", "Settings", "load_settings"]
+
 PREFIX: Final = "QUORUM_"
 """The beginning of the names of the variables."""
 
