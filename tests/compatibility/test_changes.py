@@ -93,6 +93,17 @@ REFUSED = {
         attrs_row(), attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex)))
     ),
     "a field without a default": Change(attrs_row(), attrs_row(id=(str, attrs.NOTHING))),
+    "a renamed field": Change(attrs_row(port=PORT), attrs_row(http_port=(int, 8080))),
+    "another type": Change(
+        attrs_row(port=(tuple[int, ...], ())), attrs_row(port=(tuple[str, ...], ()))
+    ),
+    "another value in a literal": Change(
+        attrs_row(id=(Literal["a"] | None, None)), attrs_row(id=(Literal["b"] | None, None))
+    ),
+    "a member that renumbers an enum": Change(
+        attrs_row(id=(Enum("Protocol", ["tcp", "udp"]) | None, None)),
+        attrs_row(id=(Enum("Protocol", ["icmp", "tcp", "udp"]) | None, None)),
+    ),
 }
 
 
@@ -156,8 +167,8 @@ class Features:
         self._releases = dict.fromkeys(NAMES, old)
 
     @staticmethod
-    def release(row: Any) -> catalog.Feature:
-        table = catalog.Table("rows", row, "name")
+    def release(row: Any, key: str = "name") -> catalog.Feature:
+        table = catalog.Table("rows", row, key)
 
         @attrs.frozen
         class Add(catalog.Command[row]):
@@ -264,5 +275,20 @@ async def test_a_release_that_would_change_data_does_not_run(
             await roll_out(servers, change.new, "s1")
 
     errors = (quorum.MachineTooOld, catalog.AgentFailed, catalog.StartError)
-    with pytest.raises(errors, match=r"in this release `.*(port|id)` in .* default"):
+    with pytest.raises(errors, match=r"in this release `.*(port|id).*` in .* data is intact"):
+        await upgrade()
+
+
+async def test_a_table_keeps_its_key(autojump_clock):
+    """Under another key, rows would replace each other."""
+    row = attrs_row(host=(str, ""))
+
+    async def upgrade() -> None:
+        async with open_cluster(Features.release(row), servers=1, clients=0) as cluster:
+            await trio.sleep(1)
+            await cluster.crash("s1")
+            await cluster.start("s1", Features.release(row, key="host"))
+            await trio.sleep(5)
+
+    with pytest.raises((catalog.AgentFailed, catalog.StartError), match=r"`rows \(key\)` has"):
         await upgrade()

@@ -94,3 +94,11 @@ def other_releases_overlooked(patch):
 def first_command_does_not_wait(patch):
     """Applies the first command of a new cluster before its migrations."""
     patch.setattr("quorum.trio.releases.WAIT_SECONDS", 0)
+
+
+@broken(
+    Named("tests/compatibility/test_changes.py::test_a_release_that_would_change_data_does_not_run")
+)
+def replacements_overlooked(patch):
+    """Runs a release that has renamed a field, changed a type or renumbered an enum."""
+    patch.setattr("quorum.objects.schema_in_force._replacements", lambda *_: ())

@@ -74,6 +74,8 @@ class Node(NamedTuple):
     """The fields of a record."""
     values: Sequence[bytes] = ()
     """The members of an enum or a `Literal`, in CBOR."""
+    names: Sequence[str] = ()
+    """The names of an enum's members. They show if `auto()` has given them other values."""
 
 
 @attrs.frozen(eq=False)
@@ -109,8 +111,9 @@ class Schema:
                 tuple(map(tuple, parts)),
                 {name: Field(tuple(each), default) for name, (each, default) in fields.items()},
                 values,
+                names,
             )
-            for kind, parts, fields, values in rows
+            for kind, parts, fields, values, *names in rows
         ]
         return cls(tuple(root), nodes)
 
@@ -132,7 +135,10 @@ class Schema:
         def of_fields(fields: Mapping[str, Field]) -> Any:
             return {name: (each.type, of_default(each.default)) for name, each in fields.items()}
 
-        rows = [(each.kind, each.parts, of_fields(each.fields), each.values) for each in self.nodes]
+        rows = [
+            (each.kind, each.parts, of_fields(each.fields), each.values, *each.names)
+            for each in self.nodes
+        ]
         return self.root, rows
 
 
@@ -215,7 +221,8 @@ class _Builder:
         if origin in (Any, object) or isinstance(origin, TypeVar) or not isinstance(origin, type):
             return Node("any")
         if issubclass(origin, Enum):
-            return _choice("flags" if issubclass(origin, Flag) else "choice", list(origin))
+            node = _choice("flags" if issubclass(origin, Flag) else "choice", list(origin))
+            return node._replace(names=[each.name for each in origin])
         if issubclass(origin, Mapping):
             return Node("dict", [self.type(each) for each in (*arguments, Any, Any)[:2]])
         if issubclass(origin, tuple):

@@ -24,7 +24,7 @@ import cbor2
 
 from quorum.errors import MachineTooOld
 from quorum.objects.schema import Schema
-from quorum.objects.translation import Translator, Untranslatable
+from quorum.objects.translation import Difference, Translator, Untranslatable
 
 Schemas: TypeAlias = Mapping[str, Schema]
 """The schemas of a class: of its `STATE`, of each command's arguments, and of each `result_key`."""
@@ -37,6 +37,14 @@ UNTIL_ALL: Final = (
     "others. If all do, the leader's log says whether a migration has failed"
 )
 """The advice for a call that uses something new."""
+
+_REPLACED: Final = {
+    "field": "was renamed, or has given way to a new field",
+    "member": "has one value or class instead of another",
+    "value": "has another value for a member of its enum",
+    "type": "has another type",
+}
+"""The problem with each kind of `Difference` that both releases have at one place."""
 
 
 def result_key(command: str) -> str:
@@ -62,6 +70,23 @@ def release_of(schemas: Schemas, versions: object = None) -> int:
 def encode_schemas(schemas: Schemas) -> bytes:
     """Encode the schemas of a class, for the log and for snapshots."""
     return cbor2.dumps({key: schema.to_plain() for key, schema in schemas.items()})
+
+
+def _replacements(lost: list[Difference], gained: list[Difference]) -> Iterator[tuple[str, str]]:
+    """Yield the places where a release has one thing instead of another, with the problem.
+
+    A release that only lacks something may be an older one. One that also has something else there
+    is not, and would read stored values as other ones.
+    """
+
+    def site(one: Difference) -> tuple[str, str]:
+        is_field = one.kind.endswith("field")
+        return ("field", one.place.rpartition(".")[0]) if is_field else (one.kind, one.place)
+
+    sites = set(map(site, gained))
+    for one in lost:
+        if site(one) in sites and (problem := _REPLACED.get(site(one)[0])):
+            yield one.place, problem
 
 
 class SchemaInForce:
@@ -103,19 +128,21 @@ class SchemaInForce:
                 continue
             for place, problem in self._unsafe_changes(key, previous, replays=replays):
                 where = f"`{key.removeprefix('.')}`" if key else "the state"
+                what = f"`{place.lstrip('[].')}` in {where}" if place else where
                 raise MachineTooOld(
-                    f"in this release `{place.lstrip('[].')}` in {where} {problem}. This "
-                    f"server stops, and its data is intact: start it with the former release, or "
-                    f"with a corrected one"
+                    f"in this release {what} {problem}. This server stops, and its data is "
+                    f"intact: start it with the former release, or with a corrected one"
                 )
 
     def _unsafe_changes(
         self, key: str, previous: SchemaInForce | None, *, replays: bool
     ) -> Iterator[tuple[str, str]]:
         filled = previous._places(key, "field") if previous and key in previous else set()  # noqa: SLF001
+        lost, gained = self._readers[key].differences(), self._writers[key].differences()
+        yield from _replacements(lost, gained)
         # A default that is an object may only have gained fields, in either direction.
-        changed = {one.place for one in self._readers[key].differences() if one.kind == "default"}
-        for place, kind, fields in self._writers[key].differences():
+        changed = {one.place for one in lost if one.kind == "default"}
+        for place, kind, fields in gained:
             if kind == "required field":
                 yield place, "is new, and lacks a default that is the same each time"
             elif fields and fields[0].default and fields[1].default and place in changed:

@@ -58,8 +58,9 @@ class Difference(NamedTuple):
     """Something in the source schema that is not in the target."""
 
     place: str
-    kind: Literal["field", "required field", "default", "member", "type", "order"]
-    """A `field` has a fixed default. A `member` is one of an enum or of a union."""
+    kind: Literal["field", "required field", "default", "member", "value", "type", "order"]
+    """A `field` has a fixed default. A `member` is one of an enum or of a union. `value` is that of
+    an enum's member."""
     fields: tuple[Field, Field] | None = None
     """The field in the source and in the target, if its `default` differs."""
 
@@ -173,6 +174,10 @@ class Translator:
     ) -> Iterator[Difference]:
         if not set(ours.values) <= set(theirs.values):
             yield Difference(place, "member")
+        values = dict(zip(theirs.names, theirs.values, strict=False))
+        pairs = zip(ours.names, ours.values, strict=False)
+        if any(values.get(name, value) != value for name, value in pairs):
+            yield Difference(place, "value")
         shared = [name for name in ours.fields if name in theirs.fields]
         if shared != [name for name in theirs.fields if name in ours.fields]:
             yield Difference(place, "order")

@@ -29,6 +29,7 @@ _LOST: Final = {
     "field": "was removed or renamed: keep it",
     "required field": "was removed or renamed: keep it",
     "member": "has lost a member of its enum or union: keep it",
+    "value": "has another value for a member of its enum: keep it, and add new members last",
     "type": "has another type: keep it, and add a field or an argument for the new type",
 }
 """The problem with each kind of `Difference` that only the old release has."""
