@@ -10,17 +10,21 @@ import trio
 
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.rpc.request import answers
+from catalog.store.command import Command, Refusal
 from catalog.store.content import BaseTable
 from catalog.store.leases import LeaseClock, RenewRow
 from catalog.store.replica import Replica
 from catalog.store.topics import ALL, KEY
-from catalog.store.transactions import batches
+from catalog.store.transactions import Batch, batches
 from quorum import NotLeader
 
 log = logging.getLogger("catalog")
 
 COLLECT_SECONDS: Final = 0.1
 """New rows are noticed together, because thousands may come at once."""
+TICK_SECONDS: Final = 0.5
+"""The leader reads its clock at least so often. Of a longer gap it counts only twice this time: it
+was paused or blocked, and could not take renewals."""
 
 
 class Expiry:
@@ -31,11 +35,11 @@ class Expiry:
         self._db = replica.store
         self._tables = [table for table in self._db.tables.values() if table.ttl is not None]
         self._clocks: dict[BaseTable[Any, Any], LeaseClock] = {}
-        self._term = 0
-        """The term in which the clocks were started."""
+        self._started: object = None
+        """The term and the release in which the clocks were started."""
         self._followed: int | None = None
         """The log index up to which the clocks know the rows."""
-        self._db.on_put = self._note_put
+        self._last_reading = self._seconds_awake = 0.0
 
     async def run(self) -> None:
         """Remove rows when their time is over, until cancelled."""
@@ -58,7 +62,7 @@ class Expiry:
             )
         rows = self._db[table].where(KEY, request.key)
         exists = any(table.shown(row, request.caller) is not None for row in rows)
-        return exists and self._clocks[table].renew(request.key, now=trio.current_time())
+        return exists and self._clocks[table].renew(request.key, now=self._now())
 
     async def renew(self, table: BaseTable[Any, Any], key: str) -> bool:
         """See `Registry.renew`; raise `NotLeader` unless this server leads."""
@@ -67,7 +71,7 @@ class Expiry:
     async def remaining(self, table: BaseTable[Any, Any]) -> dict[str, float]:
         """Return the seconds until each row with a time to live expires, by key."""
         await self._confirm()
-        clock, now = self._clocks[table], trio.current_time()
+        clock, now = self._clocks[table], self._now()
         return {key: clock.deadline_of(key) - now for key in clock.leased}
 
     async def _confirm(self) -> None:
@@ -81,27 +85,42 @@ class Expiry:
         self._follow()
 
     async def _remove_expired(self) -> float:
-        """Remove what has expired; return the seconds until the next row may expire."""
+        """Remove what has expired; return the seconds until the next look."""
         self._follow()
         for table, clock in self._clocks.items():
-            expired = clock.expired(now=trio.current_time())
+            expired = clock.expired(now=self._now())
             for command in batches(expired):
-                if not (applied := await self._replica.propose(command)).ok:
-                    log.warning("a row of table %r cannot expire: %s", table.name, applied.detail)
+                await self._remove(table, command)
             if expired:
                 log.info("%d rows of table %r expired", len(expired), table.name)
         soonest = min((clock.deadline for clock in self._clocks.values()), default=inf)
-        return max(0.0, soonest - trio.current_time())
+        return max(0.0, min(soonest - self._now(), TICK_SECONDS))
+
+    async def _remove(self, table: BaseTable[Any, Any], command: Command[Any]) -> None:
+        """Propose removals. If a trigger fails for one row of a batch, the others still go."""
+        applied = await self._replica.propose(command)
+        if applied.refusal == Refusal.FAILED and isinstance(command, Batch):
+            for one in command.commands:
+                await self._remove(table, one)
+        elif not applied.ok:
+            log.warning("a row of table %r cannot expire: %s", table.name, applied.detail)
+
+    def _now(self) -> float:
+        """Return the time of the clocks, which leaves out this server's pauses."""
+        reading = trio.current_time()
+        self._seconds_awake += max(0.0, min(reading - self._last_reading, 2 * TICK_SECONDS))
+        self._last_reading = reading
+        return self._seconds_awake
 
     def _follow(self) -> None:
         """Bring the clocks up to date with the tables; start new ones in each term."""
-        raft, now = self._replica.server, trio.current_time()
+        raft, now = self._replica.server, self._now()
         check_leader(raft)
-        if self._term != raft.term:
+        if self._started != (raft.term, self._db.in_force):
             self._clocks = {table: LeaseClock(table.name) for table in self._tables}
-            self._term, self._followed = raft.term, None
-        for table, clock in self._clocks.items():
-            rows = self._db[table]
+            self._started, self._followed = (raft.term, self._db.in_force), None
+        for table in filter(self._db.has_ttl, self._tables):
+            clock, rows = self._clocks[table], self._db[table]
             changes = None if self._followed is None else rows.changes(*ALL, self._followed)
             if changes is None:
                 keys = [*clock.leased, *map(table.key_of, rows.where(*ALL))]
@@ -120,8 +139,3 @@ class Expiry:
         except Exception:
             log.exception("the `ttl` of table %r failed, so row %r stays", table.name, key)
         return None
-
-    def _note_put(self, table: BaseTable[Any, Any], key: str) -> None:
-        """Renew a row that a command writes, also if that changes nothing."""
-        if (clock := self._clocks.get(table)) is not None:
-            clock.renew(key, now=trio.current_time())

@@ -84,7 +84,7 @@ class Registry(ABC):
             Refused: the command refused to run, and nothing changed.
             Unavailable: no leader was reached, and nothing was written.
             Indeterminate: it was sent, and no leader told its outcome in three times `hold`.
-            AppliedWithoutResult: it was applied, but its result is too large or of a wrong type.
+            AppliedWithoutResult: it was applied, but its result is too large or unreadable.
 
         """
         result: T = (await self.ask(Write(command))).result()

@@ -77,8 +77,6 @@ class Store(ABC):
         """Counts the snapshots that were restored. After one, indexes may be lower than before."""
         self.replaced_at = 0
         """The index of the last entry with which this replica has restored a backup."""
-        self.on_put: Callable[[BaseTable[Any, Any], str], None] = lambda _table, _key: None
-        """Gets the table and the key of each row that is put, to renew its time to live."""
         self.reads: dict[Topic, int] | None = None
         """While a query runs, the topics that it has read, with their indexes."""
         self.caller = UNRESTRICTED
@@ -102,6 +100,10 @@ class Store(ABC):
     def version(self, feature: str) -> int:
         """Return the version in force of a feature; 0 if not all servers have the feature yet."""
         return self.versions.get(feature, 0)
+
+    def has_ttl(self, table: BaseTable[Any, Any]) -> bool:
+        """Return true if the rows of a table expire in the release that is in force."""
+        return self.in_force is not None and table.ttl_key in self.in_force.recorded
 
     def feature_of(self, declared: object) -> str:
         """Return the name of the feature of a table, or of a class of commands or queries."""
@@ -172,6 +174,8 @@ class BaseTable(Generic[Row, C]):
         self.name = name
         self.ttl = ttl
         """Returns a row's time to live. The content then needs `delete`, and the index `KEY`."""
+        self.ttl_key = f"{name} (ttl)"
+        """The key under which the schemas record that the rows expire."""
         self.row = row
         self.key = key
         self.create = create

@@ -2,8 +2,8 @@
 
 Renewals are not written to the log; only the leader notes them. So a renewal is one small request,
 and a new leader, which knows no renewals, gives each row a new period. A row is therefore removed
-no sooner than its time to live after its last write or renewal, and later if the leader changes.
-`catalog.cluster.expiry` runs the clock.
+no sooner than its time to live after its last write or renewal, and later if the leader changes
+or pauses. `catalog.cluster.expiry` runs the clock.
 """
 
 from __future__ import annotations
@@ -23,12 +23,13 @@ from catalog.store.topics import KEY
 from quorumkit.deadlines import Deadlines
 
 RETRY_SECONDS: Final = 2.0
-"""After this time an expired row that still exists is reported again."""
+RETRY_SECONDS_MAX: Final = 60.0
+"""An expired row that still exists is reported again after a pause, which doubles up to this."""
 
 
 @frozen
 class ExpireRow(Command[None]):
-    """Remove a row that was not renewed in time, unless it has changed meanwhile."""
+    """Remove a row that was not renewed in time, unless it was put meanwhile."""
 
     internal: ClassVar[bool] = True
 
@@ -64,7 +65,8 @@ class _Lease:
     ttl: float
     index: int
     deadline: float
-    has_expired: bool = False
+    pause: float = 0.0
+    """The time between two reports of its expiry; 0 until it has expired."""
 
 
 class LeaseClock:
@@ -103,7 +105,7 @@ class LeaseClock:
         lease = self._leases.get(key)
         if lease is None:
             return True
-        if lease.has_expired or lease.deadline <= now:
+        if lease.pause or lease.deadline <= now:
             return False
         lease.deadline = now + lease.ttl
         return True
@@ -113,7 +115,8 @@ class LeaseClock:
         commands = []
         for key in self._queue.due(now=now):
             lease = self._leases[key]
-            lease.has_expired, lease.deadline = True, now + RETRY_SECONDS
+            lease.pause = min(2 * lease.pause or RETRY_SECONDS, RETRY_SECONDS_MAX)
+            lease.deadline = now + lease.pause
             self._queue.add(key)
             commands.append(ExpireRow(self._table, key, lease.index, lease.ttl))
         return commands

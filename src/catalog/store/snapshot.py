@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar
 
 from attrs import evolve, field, frozen
 
@@ -61,11 +61,17 @@ class Image:
 
 
 def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
-    """Return the types of the items of these tables, by the keys of their schemas."""
-    kinds = {}
+    """Return the types of the items of these tables, by the keys of their schemas.
+
+    A table's key, and whether its rows expire, decide what commands do. So they are recorded too.
+    """
+    kinds: dict[str, Any] = {}
     for one in contents:
         head, part = _keys_of(one)
         kinds |= {head: one.head_type, part: one.part_type}
+        kinds[stored_key(f"{one.table.name} (key)")] = Literal[one.table.key]
+        if one.table.ttl is not None:
+            kinds[one.table.ttl_key] = None
     return kinds
 
 

@@ -193,7 +193,8 @@ class ReplicatedStore(Store):
             start += len(changes)
             for content, _key, old, new in changes:
                 for trigger in self._change_triggers.get(content.table, ()):
-                    trigger(self, old, new)
+                    if old is not new:
+                        trigger(self, old, new)
         raise RuntimeError(f"triggers caused each other {TRIGGER_DEPTH_MAX} times")
 
     def _run_commit_triggers(self) -> dict[Content[Any], list[Edit]]:

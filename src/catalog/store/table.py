@@ -101,7 +101,7 @@ class Rows(Content[Row]):
         """Add a row, or replace the one with its key; return the row as it is stored.
 
         The fields `create_index` and `modify_index` are set if the row has them. A write without an
-        effect changes no index, and wakes no reader.
+        effect changes no index and wakes no reader, unless it begins a new time to live.
         """
         table = self.table
         if type(row) is not table.row:
@@ -110,16 +110,13 @@ class Rows(Content[Row]):
         key = table.key_of(row)
         if not isinstance(key, str):
             raise TypeError(f"the key of a row of table {table.name!r} must be a str, not {key!r}")
-        self.db.on_put(table, key)
         old = self._rows.get(key)
-        if table.has_log_indexes:
-            if old is not None and _is_same(
-                old, written(row, old, getattr(old, "modify_index", 0))
-            ):
-                return old
-            row = written(row, old, self.db.applied)
-        elif old is not None and _is_same(old, row):
+        if old is not None and self._is_unchanged(old, row):
+            if self.db.has_ttl(table):  # the new index voids an `ExpireRow` that is under way
+                self.record(key, old, old)
             return old
+        if table.has_log_indexes:
+            row = written(row, old, self.db.applied)
         self._groups_of(row)  # a faulty index fails before anything has changed
         self.record(key, old, row)
         self._replace(key, old, row)
@@ -219,6 +216,12 @@ class Rows(Content[Row]):
         ((_, plain),) = in_force.project(key, [(0, unstructure(row))])
         return loads(dumps(plain, PLAIN), kind)
 
+    def _is_unchanged(self, old: Row, new: Row) -> bool:
+        """Return true if two rows are equal, and also look alike, as 1.0 and 1.00 do not."""
+        if self.table.has_log_indexes:
+            new = written(new, old, getattr(old, "modify_index", 0))
+        return bool(old == new) and (is_ours(type(old)) or not difference(old, new, DEPTH_MAX))
+
     def _visible(self, keys: Iterable[str]) -> tuple[Row, ...]:
         """Return the rows with these keys that the sender of the running query may see."""
         rows, visible = map(self._rows.__getitem__, keys), self.table.visible
@@ -248,11 +251,6 @@ class Rows(Content[Row]):
                     raise TypeError(f"index {name!r} must give a text or texts, not {value!r}")
                 groups.append((name, value))
         return sorted(groups)
-
-
-def _is_same(old: Any, new: Any) -> bool:
-    """Return true if two rows are equal, and also look alike, as 1.0 and 1.00 do not."""
-    return bool(old == new) and (is_ours(type(old)) or not difference(old, new, DEPTH_MAX))
 
 
 class Table(BaseTable[Row, Rows[Row]]):

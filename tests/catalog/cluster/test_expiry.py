@@ -6,7 +6,8 @@ import pytest
 import trio
 from attrs import frozen
 
-from catalog import Command, Feature, Query, Table
+from catalog import Command, Feature, Query, Refuse, Refused, Table, Transaction
+from catalog.operator import TransferLeadership
 from catalog.store.leases import ExpireRow
 from catalog.testing import open_cluster
 
@@ -35,7 +36,19 @@ class Names(Query[str]):
         return " ".join(provider.name for provider in db[PROVIDERS].all())
 
 
-FEATURE = Feature("providers", [PROVIDERS, PLAIN], [Offer], [Names])
+@frozen
+class Object(Command[None]):
+    def apply(self, db):
+        raise Refuse("no")
+
+
+@PROVIDERS.on_change_of(PROVIDERS)
+def fail_for_one_row(_db, old, new):
+    if new is None and old.name == "faulty":
+        raise KeyError(old.name)
+
+
+FEATURE = Feature("providers", [PROVIDERS, PLAIN], [Offer, Object], [Names])
 
 
 async def test_a_row_lives_while_it_is_renewed_and_that_needs_no_entry(autojump_clock):
@@ -73,12 +86,74 @@ async def test_each_put_begins_a_period(autojump_clock):
         assert "" == await node.read(Names())
 
 
-async def test_a_row_that_has_changed_survives_the_earlier_decision(autojump_clock):
+async def test_a_put_that_is_undone_begins_no_period(autojump_clock):
+    """So a rival whose commands are refused does not keep the row of a dead owner alive."""
+    async with open_cluster(FEATURE, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Offer(Provider("a")))
+        await trio.sleep(4)
+        with pytest.raises(Refused):
+            await node.do(Transaction([Offer(Provider("a")), Object()]))
+        await trio.sleep(2)
+        assert "" == await node.read(Names())
+
+
+async def test_a_pause_of_the_leader_does_not_count(autojump_clock):
+    """A single server keeps its term through it, and has taken no renewals."""
+    async with open_cluster(FEATURE, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Offer(Provider("a")))
+        await trio.sleep(1)
+        autojump_clock.jump(8)
+        assert await node.renew(PROVIDERS, "a")
+
+
+async def test_a_faulty_trigger_keeps_only_its_own_row(autojump_clock, caplog):
+    """The removal of that row is repeated less and less often."""
+    with pytest.raises(AssertionError, match="KeyError"):  # noqa: PT012 - raised at the block's end
+        async with open_cluster(FEATURE, servers=1, clients=0) as cluster:
+            node = cluster.nodes["s1"]
+            await node.do(Transaction([Offer(Provider(name)) for name in ("a", "faulty", "z")]))
+            await trio.sleep(60)
+            left = await node.read(Names())
+
+    assert "faulty" == left
+    assert 1 < caplog.text.count("cannot expire") < 8
+
+
+async def test_a_new_ttl_begins_when_all_servers_have_it(autojump_clock):
+    """Until then the release can be taken back, and an old leader would take no renewal."""
+
+    def release(ttl: float | None) -> Feature:
+        table = Table("providers", Provider, "name", ttl=ttl)
+
+        @frozen
+        class Put(Command[None]):
+            def apply(self, db):
+                db[table].put(Provider("a"))
+
+        return Feature("providers", [table], [Put])
+
+    old, new = release(None), release(5.0)
+    async with open_cluster(old) as cluster:
+        for name in "s1", "s2", "s3":
+            await cluster.crash(name)
+            node = await cluster.start(name, new)
+            await trio.sleep(3)
+            if (await cluster.leader()) is not node:
+                await node.ask(TransferLeadership(name))
+            await node.do(new.commands[0]())
+            await trio.sleep(6)
+            assert (name != "s3") == bool(node.server.db[new.tables[0]].all())
+
+
+@pytest.mark.parametrize("ttl", [5.0, 6.0], ids=["unchanged", "changed"])
+async def test_a_row_that_has_changed_survives_the_earlier_decision(autojump_clock, ttl):
     """A write may enter the log just before the command that removes the row."""
     async with open_cluster(FEATURE, servers=1) as cluster:
         server = cluster.nodes["s1"].server
         first = await server.propose(Offer(Provider("a")))
-        await server.do(Offer(Provider("a", 6.0)))
+        await server.do(Offer(Provider("a", ttl)))
         await server.do(ExpireRow("providers", "a", first.index, 5.0))
 
         assert "a" == await server.read(Names())

@@ -20,7 +20,7 @@ DATA = bytes(range(256)) * (2 * SNAPSHOT_CHUNK_BYTES // 256) + b"rest"
 
 def snapshots() -> Snapshots:
     """Return the snapshots of server s1, whose state at index 7 is `DATA`."""
-    store = SimpleNamespace(applied=7, snapshot=lambda: [DATA])
+    store = SimpleNamespace(applied=7, backup=lambda: [DATA])
     server = SimpleNamespace(id="s1")
     replica: Any = SimpleNamespace(store=store, server=server, barrier=trio.lowlevel.checkpoint)
     return Snapshots(replica)
