@@ -6,8 +6,12 @@ import importlib
 import signal
 import sys
 
+from quorum.bench.cluster import Failed
+from quorumkit.errors import first_error
+
 BENCHMARKS = {
-    "compare": "writes and reads beside hashicorp/raft; the default",
+    "calls": "`do` and `read` from asyncio, beside etcd and PySyncObj; the default",
+    "compare": "raw proposals and read barriers, beside hashicorp/raft",
     "throughput": "durable operations per second by callers and size, beside peers",
     "latency": "latency of one caller, compared with a bare sync and a bare round trip",
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
@@ -18,7 +22,6 @@ BENCHMARKS = {
     "wire": "messages as bytes, beside cbor2",
     "journal": "the journal, beside a bare write and sync of the same bytes",
     "sessions": "the cost of sessions per command",
-    "facades": "callers that are tasks of asyncio, or threads, beside tasks of trio",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
@@ -32,22 +35,26 @@ BENCHMARKS = {
 
 def main() -> int:
     """Run the named benchmark."""
-    name, *arguments = sys.argv[1:] or ["compare"]
+    name, *arguments = sys.argv[1:] or ["calls"]
     if name in {"-h", "--help"}:
         print(usage())
         return 0
     if name.startswith("-"):
-        name, arguments = "compare", sys.argv[1:]
+        name, arguments = "calls", sys.argv[1:]
     if name not in BENCHMARKS:
         print(f"error: there is no benchmark {name!r}\n\n{usage()}", file=sys.stderr)
         return 2
     sys.argv[0] = f"python -m benchmarks {name}"
     status = 0
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # tidy up too
     try:
         importlib.import_module(f"benchmarks.{name}").main(arguments)
     except* KeyboardInterrupt:
-        print("\ninterrupted: there are no results", file=sys.stderr)
+        print("\ninterrupted", file=sys.stderr)
         status = 128 + signal.SIGINT
+    except* Failed as errors:
+        print(f"error: {first_error(errors)}", file=sys.stderr)
+        status = 1
     return status
 
 

@@ -1,6 +1,6 @@
 """Writes and reads per second, compared with hashicorp/raft, on this machine.
 
-    benchmarks/peers/build hashicorp && python -m benchmarks
+    benchmarks/peers/build hashicorp && python -m benchmarks compare
 
 Three processes on loopback, durable commands of 128 bytes, callers in the leader's process. In each
 run every program gets a fresh cluster, and the programs take turns in each workload. Lease reads
@@ -17,9 +17,11 @@ from typing import Any, TypeAlias
 
 import trio
 
-from benchmarks.cluster import OURS, Program, add_against, open_cluster
+from benchmarks.cluster import OURS, add_against, parse_peer
 from benchmarks.reads import KINDS
-from benchmarks.show import Progress, finish, parser_for, spread
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import Program, open_cluster
+from quorum.bench.show import Progress, callers_text
 
 WORKLOADS = [
     *[("read", callers) for callers in (1, 16, 256)],
@@ -49,7 +51,7 @@ def main(argv: list[str] | None = None) -> None:
         options.runs, options.seconds = 1, 0.05
     elif not options.against:
         try:
-            options.against = [Program.parse("hashicorp")]
+            options.against = [parse_peer("hashicorp")]
         except argparse.ArgumentTypeError as error:
             note = f"There is no comparison: {error}"
     rows = summary(trio.run(measure, options), options.against)
@@ -68,7 +70,7 @@ async def measure(options: argparse.Namespace) -> Rates:
                 opening = open_cluster(program, options=["--lease"] if program is OURS else [])
                 clusters[program] = await stack.enter_async_context(opening)
             for kind, callers in WORKLOADS:
-                progress.step(f"{kind}, {callers} callers")
+                progress.step(f"{kind}, {callers_text(callers)}")
                 command, lease = KINDS[kind]
                 for program in [OURS] if lease else clusters:
                     result = await clusters[program].measure(command, c=callers, **load, **lease)

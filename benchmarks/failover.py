@@ -19,9 +19,11 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import OURS, Cluster, Node, Program, add_against, open_cluster
-from benchmarks.show import Progress, bars, finish, parser_for
+from benchmarks.cluster import OURS, add_against
+from benchmarks.show import finish, parser_for
 from quorum import Config
+from quorum.bench.cluster import Cluster, Node, Program, open_cluster
+from quorum.bench.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "program": "program",
@@ -116,14 +118,13 @@ async def full_load(seconds: float) -> int:
 
 
 async def term(cluster: Cluster) -> int:
-    await cluster.leader.tell(cmd="role")
-    return int((await cluster.leader.hear("role"))["term"])
+    return int((await cluster.leader.ask("role"))["term"])
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
     """Plot the median and the worst time."""
     groups = {row["program"]: {"median": row["median"], "worst": row["worst"]} for row in rows}
-    bars(path, groups, title="SIGKILL of the leader to the next acknowledged write", axis="s")
+    draw_charts(path, Bars(groups, "SIGKILL of the leader to the next acknowledged write", "s"))
 
 
 if __name__ == "__main__":

@@ -22,7 +22,8 @@ from typing import Any
 import trio
 from trio.lowlevel import wait_readable
 
-from benchmarks.node import Load, read_commands, say
+from benchmarks.node import Load, read_commands
+from quorum.bench.load import node_parser, say
 from quorum.storage.disk import RealDisk
 from quorum.storage.worker_thread import WorkerThread
 from quorum.trio.futures import Waiter
@@ -110,8 +111,4 @@ async def serve(options: argparse.Namespace) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--id", type=int, required=True)
-    parser.add_argument("--peers", required=True)
-    parser.add_argument("--dir", type=Path, required=True)
-    trio.run(serve, parser.parse_args())
+    trio.run(serve, node_parser(__doc__).parse_args())

@@ -19,9 +19,11 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import OURS, open_cluster
-from benchmarks.show import Progress, machine, parser_for, table
+from benchmarks.cluster import OURS
+from benchmarks.show import machine, parser_for, table
 from quorum import Entries, JournalStorage
+from quorum.bench.cluster import open_cluster
+from quorum.bench.show import Progress
 from quorum.core.effects import Persist
 
 SIZE = 128
@@ -167,8 +169,8 @@ async def laggard(options: argparse.Namespace) -> Rows:
                 written += (await cluster.leader.hear("result"))["ops"]
             writing = time.perf_counter() - begun
             begun = time.perf_counter()
-            await cluster.restart(follower)
-            while await cluster.applied(follower) < written:  # noqa: ASYNC110 - another process
+            follower = await cluster.restart(follower)
+            while (await follower.ask("role"))["applied"] < written:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             catching_up = time.perf_counter() - begun
         rows.append(

@@ -20,8 +20,10 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import OURS, add_against, open_cluster
-from benchmarks.show import Progress, bars, finish, parser_for
+from benchmarks.cluster import OURS, add_against
+from benchmarks.show import finish, parser_for
+from quorum.bench.cluster import open_cluster
+from quorum.bench.show import Bars, Progress, draw_charts
 
 COLUMNS = {"what": "what", "p50_ms": "p50 ms", "p99_ms": "p99 ms", "floors": "p50 / floor"}
 SIZE = 128
@@ -130,7 +132,7 @@ def summary(samples: Mapping[str, list[tuple[float, float]]]) -> list[dict[str, 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
     """Plot the median and the 99th percentile."""
     groups = {row["what"]: {"p50": row["p50_ms"], "p99": row["p99_ms"]} for row in rows}
-    bars(path, groups, title="One caller: what a durable command takes", axis="ms")
+    draw_charts(path, Bars(groups, "One caller: what a durable command takes", "ms"))
 
 
 if __name__ == "__main__":

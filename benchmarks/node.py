@@ -2,11 +2,12 @@
 
     python benchmarks/node.py --id 0 --peers 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --dir D
 
-Commands: {"cmd": "role"}, {"cmd": "load", "c": 16, "size": 128, "warm": 1, "secs": 3} (proposals in
+It prints {"ev": "ready"} when it takes orders; `quorum.bench.cluster` describes the protocol.
+Orders: {"cmd": "role"}, {"cmd": "load", "c": 16, "size": 128, "warm": 1, "secs": 3} (proposals in
 a closed loop of c callers; "many": 100 in calls of so many), {"cmd": "lread", ...} (read barriers
 likewise; "lease": true under a lease), {"cmd": "probe"} (says when proposals succeed again) and
-{"cmd": "quit"}; one JSON line answers. With `--memory` nothing is written to disk, with `--lease`
-the servers trust their clocks to a tenth. `python -m benchmarks` is the way to run it for figures.
+{"cmd": "quit"}. With `--memory` nothing is written to disk, with `--lease` the servers trust their
+clocks to a tenth. `python -m benchmarks compare` is the way to run it for figures.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ import json
 import os
 import sys
 import time
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain, repeat
@@ -39,6 +39,7 @@ from quorum import (
     TcpLinks,
     open_server,
 )
+from quorum.bench.load import Window, node_parser, say
 from quorum.storage import Storage
 
 MEBIBYTE = 1 << 20
@@ -66,20 +67,12 @@ class Null(StateMachine):
         self.applied = int(snapshot[:20])
 
 
-def say(**fields: object) -> None:
-    sys.stdout.write(json.dumps(fields) + "\n")
-    sys.stdout.flush()
-
-
 class Load:
-    """A closed loop in which each caller has one request in flight."""
+    """A closed loop of trio's tasks, each with one request in flight. Errors are counted."""
 
     def __init__(self, request: Callable[[], Awaitable[object]], *, many: int = 1) -> None:
         self.request = request
-        self.many = many  # operations in a request
-        self.latencies: dict[int, int] = defaultdict(int)  # by microseconds, so it stays small
-        self.errors = 0
-        self.recording = False
+        self.window = Window(many=many)
 
     async def run(self, *, c: int, warm: float, secs: float) -> None:
         """Warm up, measure, report."""
@@ -87,52 +80,24 @@ class Load:
             for _ in range(c):
                 nursery.start_soon(self.caller)
             await trio.sleep(warm)
-            say(ev="begin")
-            self.recording, begun = True, time.perf_counter()
+            self.window.begin()
             await trio.sleep(secs)
-            self.recording, elapsed = False, time.perf_counter() - begun
-            say(ev="end")
+            result = self.window.end()
             nursery.cancel_scope.cancel()
-        self.report(elapsed)
+        say(**result)
 
     async def caller(self) -> None:
         """Send requests one after another."""
-        request, latencies, clock = self.request, self.latencies, time.perf_counter
+        request, note, clock = self.request, self.window.note, time.perf_counter
         while True:
             begun = clock()
             try:
                 await request()
             except QuorumError:
-                self.errors += 1
+                self.window.errors += 1
                 await trio.sleep(0.001)
-                continue
-            if self.recording:
-                latencies[int(1e6 * (clock() - begun))] += 1
-
-    def report(self, elapsed: float) -> None:
-        """Print the results."""
-        count = sum(self.latencies.values())
-        latencies = sorted(self.latencies.items())
-
-        def quantile(q: float) -> float:
-            below = 0
-            for latency, times in latencies:
-                below += times
-                if below > q * (count - 1):
-                    return latency / 1e3
-            return 0.0
-
-        operations = count * self.many
-        say(
-            ev="result",
-            ops=operations,
-            secs=elapsed,
-            ops_s=operations / elapsed,
-            p50_ms=quantile(0.5),
-            p99_ms=quantile(0.99),
-            max_ms=quantile(1),
-            errs=self.errors,
-        )
+            else:
+                note(begun)
 
 
 async def probe(server: Server) -> None:
@@ -221,10 +186,7 @@ async def serve(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--id", type=int, required=True, help="which of the peers this server is")
-    parser.add_argument("--peers", required=True, help="host:port of every server, comma-separated")
-    parser.add_argument("--dir", required=True, help="where the journal goes")
+    parser = node_parser(__doc__)
     parser.add_argument("--memory", action="store_true", help="write nothing to disk")
     parser.add_argument("--lease", action="store_true", help="reads may trust a leader's lease")
     parser.add_argument("--state", type=int, default=0, help="MiB of state in every snapshot")

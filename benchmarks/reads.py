@@ -18,8 +18,10 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import OURS, add_against, open_cluster
-from benchmarks.show import Progress, bars, finish, numbers, parser_for, spread
+from benchmarks.cluster import OURS, add_against
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import open_cluster
+from quorum.bench.show import Bars, Progress, callers_text, draw_charts, numbers
 
 COLUMNS = {
     "program": "program",
@@ -62,7 +64,7 @@ async def measure(options: argparse.Namespace) -> dict[tuple[str, str, int], lis
             async with open_cluster(program, options=["--lease"] if ours else []) as cluster:
                 for callers in options.callers:
                     for kind, (command, more) in KINDS.items():
-                        progress.step(f"{program.name}: {kind}, {callers} callers")
+                        progress.step(f"{program.name}: {kind}, {callers_text(callers)}")
                         if more and not ours:
                             continue
                         load = {"c": callers, "size": 128, "warm": 0.2, **more}
@@ -93,11 +95,11 @@ def summary(samples: Mapping[tuple[str, str, int], list[dict[str, Any]]]) -> lis
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Plot operations per second, grouped by the number of callers."""
-    groups: defaultdict[str, dict[str, float]] = defaultdict(dict)
+    """Draw a chart for each kind of operation, because their rates are far apart."""
+    kinds: dict[str, dict[str, dict[str, float]]] = {kind: defaultdict(dict) for kind in KINDS}
     for row in rows:
-        groups[f"{row['callers']} callers"][f"{row['program']}: {row['kind']}"] = row["median"]
-    bars(path, groups, title="Reads and writes at the leader", axis="ops/s", logarithmic=True)
+        kinds[row["kind"]][callers_text(row["callers"])][row["program"]] = row["median"]
+    draw_charts(path, *(Bars(groups, kind, "per second") for kind, groups in kinds.items()))
 
 
 if __name__ == "__main__":

@@ -23,8 +23,9 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import Program, free_ports, open_cluster
-from benchmarks.show import Progress, finish, numbers, parser_for, spread
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import Program, free_ports, open_cluster
+from quorum.bench.show import Progress, callers_text, numbers
 
 COLUMNS = {
     "what": "what",
@@ -56,7 +57,7 @@ def main(argv: list[str] | None = None) -> None:
     for _ in range(options.runs):
         for callers in options.callers:
             for name, measure in measures.items():
-                progress.step(f"{name}, {callers} callers")
+                progress.step(f"{name}, {callers_text(callers)}")
                 rate = trio.run(measure, callers, options.seconds)
                 rates.setdefault((name, callers), []).append(rate)
     progress.close()

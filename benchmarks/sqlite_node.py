@@ -12,8 +12,9 @@ from typing import Any
 
 import trio
 
-from benchmarks.node import Load, read_commands, say
-from quorum import JournalStorage, Members, Replica, TcpLinks, command, connect, open_replica
+from benchmarks.node import Load, read_commands
+from quorum import Replica, command, connect, serve
+from quorum.bench.load import node_parser, node_settings, say
 from quorum.sqlite import Database
 
 KEY_BYTES = 32
@@ -41,15 +42,11 @@ async def write(
         ).run(**loop)
 
 
-async def serve(options: argparse.Namespace) -> None:
+async def obey(options: argparse.Namespace) -> None:
     """Run the server until its standard input ends."""
-    addresses = {f"n{number}": at for number, at in enumerate(options.peers.split(","))}
-    name, members = f"n{options.id}", Members(voters=tuple(addresses))
-    host, _, port = addresses[name].rpartition(":")
-    storage = JournalStorage(options.dir, node=name, cluster="benchmark", members=members)
-    links = TcpLinks(name, "benchmark", listen=(host, int(port)), addresses=addresses)
+    address = options.peers.split(",")[options.id]
     async with (
-        open_replica(name, Model(), storage=storage, links=links) as replica,
+        serve(Model(), **node_settings(options)) as replica,
         trio.open_nursery() as nursery,
     ):
 
@@ -59,20 +56,12 @@ async def serve(options: argparse.Namespace) -> None:
                 ready = server.is_leader and server.applied_index > 0
                 say(ev="role", leader=ready, applied=server.applied_index, term=server.term)
             else:
-                nursery.start_soon(partial(write, replica, addresses[name], **order))
+                nursery.start_soon(partial(write, replica, address, **order))
 
         say(ev="ready")
         await read_commands(execute)
         nursery.cancel_scope.cancel()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--id", type=int, required=True, help="which of the peers this server is")
-    parser.add_argument("--peers", required=True, help="host:port of every server, comma-separated")
-    parser.add_argument("--dir", required=True, help="the data directory")
-    trio.run(serve, parser.parse_args())
-
-
 if __name__ == "__main__":
-    main()
+    trio.run(obey, node_parser(__doc__).parse_args())

@@ -19,8 +19,10 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import OURS, add_against, open_cluster
-from benchmarks.show import Progress, bars, finish, numbers, parser_for, spread
+from benchmarks.cluster import OURS, add_against
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import open_cluster
+from quorum.bench.show import Bars, Progress, callers_text, draw_charts, numbers
 
 MANY = 100
 COLUMNS = {
@@ -75,7 +77,7 @@ async def measure(options: argparse.Namespace) -> dict[tuple[Any, ...], list[dic
     samples: defaultdict[tuple[Any, ...], list[dict[str, Any]]] = defaultdict(list)
     progress = Progress(len(todo))
     for program, (callers, size, many) in todo:
-        progress.step(f"{program.name}, {callers} callers of {size} bytes")
+        progress.step(f"{program.name}, {callers_text(callers)} of {size} bytes")
         flags = ["--memory"] if options.memory else []
         async with open_cluster(program, nodes=options.nodes, options=flags) as cluster:
             load: dict[str, Any] = {"c": callers, "size": size, "warm": min(1.0, options.seconds)}
@@ -128,15 +130,11 @@ def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
     """Plot operations per second, grouped by the number of callers."""
     groups: defaultdict[str, dict[str, float]] = defaultdict(dict)
     for row in rows:
-        of = f"{row['callers']} callers, {row['size']} B"
+        of = f"{callers_text(row['callers'])}, {row['size']} B"
         if row["many"] > 1:
             of += f"\n{row['many']} in each call"
         groups[of][row["program"]] = row["median"]
-    rates = [row["median"] for row in rows]
-    is_wide = max(rates) > 20 * min(rates)
-    bars(
-        path, groups, title="Acknowledged operations per second", axis="ops/s", logarithmic=is_wide
-    )
+    draw_charts(path, Bars(groups, "Acknowledged operations per second", "ops/s"))
 
 
 if __name__ == "__main__":

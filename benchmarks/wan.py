@@ -22,7 +22,7 @@ import trio
 
 import catalog
 from benchmarks.registry import COLUMNS, Rows, row
-from benchmarks.show import Progress, finish, parser_for
+from benchmarks.show import finish, parser_for
 from catalog.config.addresses import parse_address
 from catalog_agent.demo.datacenter import Datacenter, start_datacenters
 from catalog_agent.demo.processes import Supervisor
@@ -30,6 +30,7 @@ from catalog_agent.demo.relay import Link, Relay
 from catalog_agent.demo.scene import Scene
 from catalog_agent.features.queries import Failover, PreparedQuery, QueryService, SetQuery
 from catalog_agent.features.queries.requests import ExecuteQuery
+from quorum.bench.show import Progress
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 180.0

@@ -11,12 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import report
+from benchmarks import calls, report
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM
-from benchmarks.cluster import Program
+from benchmarks.cluster import parse_peer
 from benchmarks.consul.cluster import LOAD
-from benchmarks.show import bars, machine
+from benchmarks.show import machine
+from quorum.bench.cluster import Program
+from quorum.bench.show import Bars, draw_charts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
 
@@ -99,17 +101,26 @@ def test_the_speed_in_the_readme_is_that_of_the_report():
 def test_a_plot_is_drawn(tmp_path):
     """The benchmark writes a plot file on request."""
     path = tmp_path / "plot.svg"
-    bars(path, {"1 caller": {"ours": 2.0, "theirs": 1.0}}, title="Rates", axis="ops/s")
+    draw_charts(path, Bars({"1 caller": {"ours": 2.0, "theirs": 1.0}}, "Rates", "ops/s"))
 
     assert "<svg" in path.read_text()
 
 
+def test_the_default_leads_with_do_and_is_planned_for_less_than_three_minutes():
+    """That includes all peers."""
+    routes = list(calls.routes(missing=()))
+
+    assert routes[0].name == "do at the leader"
+    assert routes[-1].name.startswith("propose")
+    assert calls.estimate(routes, calls.parse_options([])) < 180
+
+
 def test_a_peer_is_a_name_or_a_command():
     """A node program in any language can be compared with ours."""
-    assert Program.parse("pysyncobj-single").argv[-1] == "--single"
-    assert Program.parse("mine=./node -store bolt") == Program("mine", ("./node", "-store", "bolt"))
+    assert parse_peer("pysyncobj-single").argv[-1] == "--single"
+    assert parse_peer("mine=./node -store bolt") == Program("mine", ("./node", "-store", "bolt"))
     with pytest.raises(argparse.ArgumentTypeError, match="NAME=COMMAND"):
-        Program.parse("unknown")
+        parse_peer("unknown")
 
 
 @pytest.mark.long

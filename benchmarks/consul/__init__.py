@@ -25,14 +25,15 @@ from typing import Any
 from benchmarks.consul.cluster import (
     LOAD,
     Command,
-    Failed,
     Sizes,
     consul_command,
     open_cluster,
     our_command,
 )
 from benchmarks.consul.workloads import WORKLOADS
-from benchmarks.show import Progress, bars, finish, parser_for, spread
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import Failed
+from quorum.bench.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "workload": "workload",
@@ -121,4 +122,4 @@ def plot(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
         speed = row["ratio"] if row["unit"] == UNITS["per_s"] else 1 / row["ratio"]
         groups[row["workload"].replace("-", "\n")] = {"ours": speed}
     title = f"Speed beside {consul_version()}"
-    bars(path, groups, title=title, axis="times as fast; below 1 is slower")
+    draw_charts(path, Bars(groups, title, "times as fast; below 1 is slower"))

@@ -16,16 +16,12 @@ from typing import Any
 
 from attrs import define, field, frozen
 
-from benchmarks.cluster import free_ports
+from quorum.bench.cluster import Failed, free_ports
 
 LOAD = Path(__file__).resolve().parents[1] / "peers" / "bin" / "consul-load"
 CONNECTIONS_MAX = 8192
 PATIENCE = 60.0
 MANAGEMENT_TOKEN = "9d1c5c0e-6f0a-4b6e-8a51-0b1f4a7c2d33"
-
-
-class Failed(Exception):
-    """A wrong answer, or a cluster that is not as it should be. The workload has no figure then."""
 
 
 @frozen

@@ -13,7 +13,8 @@ from typing import Any
 
 from attrs import frozen
 
-from benchmarks.consul.cluster import Cluster, Failed, Node, at
+from benchmarks.consul.cluster import Cluster, Node, at
+from quorum.bench.cluster import Failed
 
 VALUE = "v" * 100
 DNS_A, DNS_SRV = 1, 33

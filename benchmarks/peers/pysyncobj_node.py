@@ -1,13 +1,13 @@
 """PySyncObj as a node program: `pip install pysyncobj`.
 
-Its batches (the default here) are faster for many callers, single entries (`--single`) for one.
+Its batches (the default here) are faster for many callers, single entries (`--single`) for few.
+By default it sends batches and commits every 0.1 s; `--period 0.001` makes it much faster.
 It keeps a journal, and does not sync it: what it acknowledges is not durable. That is how it is
 shipped, so that is how it is measured; the table says so.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import sys
@@ -21,6 +21,8 @@ from pysyncobj import (  # type: ignore[import-untyped,import-not-found,unused-i
     SyncObjConf,
     replicated,
 )
+
+from quorum.bench.load import Window, node_parser, say
 
 
 class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
@@ -36,64 +38,33 @@ class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
         self.applied += 1
 
 
-LOCK = threading.Lock()
+def run_load(counter: Counter, data: bytes, *, c: int, warm: float, secs: float) -> None:
+    """Run a closed loop by callbacks, which is its fastest way: each answer sends the next."""
+    window, finished = Window(), threading.Semaphore(0)
 
-
-def say(**fields: object) -> None:
-    with LOCK:
-        sys.stdout.write(json.dumps(fields) + "\n")
-        sys.stdout.flush()
-
-
-class Load:
-    """A closed loop by callbacks: each answer sends the next."""
-
-    def __init__(self, counter: Counter, data: bytes) -> None:
-        self.counter = counter
-        self.data = data
-        self.latencies: list[float] = []
-        self.errors = 0
-        self.recording = self.stopped = False
-
-    def issue(self) -> None:
-        """Send a command, and the next one when it is answered."""
+    def issue() -> None:
         begun = time.perf_counter()
 
         def answered(_result: object, error: int) -> None:
             if error:
-                self.errors += 1
-            elif self.recording:
-                self.latencies.append(time.perf_counter() - begun)
-            if not self.stopped:
-                self.issue()
+                window.errors += 1
+            else:
+                window.note(begun)
+            if window.is_over:
+                finished.release()
+            else:
+                issue()
 
-        self.counter.put(self.data, callback=answered)
+        counter.put(data, callback=answered)
 
-    def run(self, *, c: int, warm: float, secs: float) -> None:
-        """Warm up, measure, report."""
-        for _ in range(c):
-            self.issue()
-        time.sleep(warm)
-        say(ev="begin")
-        self.recording, begun = True, time.perf_counter()
-        time.sleep(secs)
-        self.recording, elapsed = False, time.perf_counter() - begun
-        say(ev="end")
-        self.stopped = True
-        ordered = sorted(self.latencies) or [0.0]
-        quantiles = {
-            name: round(ordered[int(q * (len(ordered) - 1))] * 1e3, 4)
-            for name, q in (("p50_ms", 0.5), ("p99_ms", 0.99), ("max_ms", 1.0))
-        }
-        count = len(ordered)
-        say(
-            ev="result",
-            ops=count,
-            secs=elapsed,
-            ops_s=count / elapsed,
-            errs=self.errors,
-            **quantiles,
-        )
+    for _ in range(c):
+        issue()
+    time.sleep(warm)
+    window.begin()
+    time.sleep(secs)
+    result = window.end()
+    all(finished.acquire(timeout=1) for _ in range(c))  # it never answers a call that was lost
+    say(**result)
 
 
 def probe(counter: Counter) -> None:
@@ -112,15 +83,16 @@ def probe(counter: Counter) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--id", type=int, required=True)
-    parser.add_argument("--peers", required=True)
-    parser.add_argument("--dir", required=True)
+    parser = node_parser(__doc__)
     parser.add_argument("--memory", action="store_true")
     parser.add_argument("--single", action="store_true", help="one entry in a message")
+    parser.add_argument("--period", type=float, help="seconds between its rounds")
     options = parser.parse_args()
     peers = options.peers.split(",")
     conf: dict[str, Any] = {"appendEntriesUseBatch": not options.single}
+    if options.period:
+        conf |= {"appendEntriesPeriod": options.period, "autoTickPeriod": options.period}
+    conf["connectionRetryTime"] = 0.05  # by default a late peer stays unconnected for 5 s
     if not options.memory:
         conf["journalFile"] = str(Path(options.dir) / "journal")
     me = peers.pop(options.id)
@@ -133,8 +105,8 @@ def main() -> None:
                 leads = counter._isLeader() and counter.isReady()  # noqa: SLF001 - no public way
                 say(ev="role", leader=bool(leads), applied=counter.applied)
             case "load":
-                load = Load(counter, os.urandom(command.pop("size")))
-                threading.Thread(target=load.run, kwargs=command, daemon=True).start()
+                load = (counter, os.urandom(command.pop("size")))
+                threading.Thread(target=run_load, args=load, kwargs=command, daemon=True).start()
             case "probe":
                 threading.Thread(target=probe, args=(counter,), daemon=True).start()
             case "quit":

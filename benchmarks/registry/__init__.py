@@ -23,7 +23,8 @@ import trio
 from benchmarks.registry import kv, size, waiting
 from benchmarks.registry.cluster import open_registry
 from benchmarks.registry.http import quantiles
-from benchmarks.show import Progress, bars, finish, parser_for
+from benchmarks.show import finish, parser_for
+from quorum.bench.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "figure": "figure",
@@ -221,7 +222,7 @@ def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
         for each in rows
         if each["bound"]
     }
-    bars(path, groups, title="Measured, in percent of the bound", axis="%", logarithmic=True)
+    draw_charts(path, Bars(groups, "Measured, in percent of the bound", "%"))
 
 
 if __name__ == "__main__":

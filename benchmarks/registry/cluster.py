@@ -12,7 +12,7 @@ import trio
 from attrs import frozen
 
 import catalog
-from benchmarks.cluster import (
+from quorum.bench.cluster import (
     READY_SECONDS_MAX,
     Cluster,
     Node,

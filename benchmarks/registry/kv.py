@@ -19,9 +19,9 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import free_ports, run_node
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import Browser, Loop, Request
+from quorum.bench.cluster import free_ports, run_node
 
 VALUE = b"v" * 128
 KEYS = 1000

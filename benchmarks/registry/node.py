@@ -22,13 +22,14 @@ from typing import Any
 
 import trio
 
-from benchmarks.node import Load, read_commands, say
+from benchmarks.node import Load, read_commands
 from catalog import Agent, AgentConfig, Consistency
 from catalog_agent.cli.memory import keep_trimming, tune_collector
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
 from catalog_agent.registry import open_agent
+from quorum.bench.load import node_parser, say
 
 VALUE = b"v" * 128
 KEYS = 1000
@@ -98,10 +99,7 @@ async def serve(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--id", type=int, required=True, help="which of the peers this server is")
-    parser.add_argument("--peers", required=True, help="host:port of every server, comma-separated")
-    parser.add_argument("--dir", required=True, help="where a server keeps its data")
+    parser = node_parser(__doc__)
     parser.add_argument("--http", default="", help="ports for HTTP, one for each id")
     parser.add_argument("--client", default="", help="be a client agent, and listen there")
     logging.basicConfig(level=logging.ERROR)

@@ -6,10 +6,11 @@ from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Sequence
 from typing import Final
 
-from quorum.cli import backup, inspect, members, recover, replace, serve, sqlite
+from quorum.cli import backup, bench, inspect, members, recover, replace, serve, sqlite
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
+    "bench": (bench, "measure the rate and the latency of a replicated class"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "sqlite": (sqlite, "import or export an SQLite file, or pause writes for a new SQLite"),

@@ -24,13 +24,13 @@ import os
 import sys
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
-from pkgutil import resolve_name
 from typing import Any, Final
 
 import trio
 
 from quorum.cli.monitoring import Monitoring
-from quorum.errors import ConfigError, MachineFailed, QuorumError
+from quorum.errors import MachineFailed, QuorumError
+from quorum.loading import load_object
 from quorum.settings import PREFIX
 from quorum.trio.serve import serve
 from quorumkit.addresses import parse_address
@@ -45,7 +45,7 @@ ONLY_NAME: Final = "n1"
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        state = _load(options.state)
+        state = load_object(options.state)
         logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
         trio.run(_serve, state, _settings(options), options.http)
     except MachineFailed:
@@ -65,22 +65,6 @@ async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] 
                     trio.serve_listeners, Monitoring(replica.server).answer, listeners
                 )
             await anext(signals)
-
-
-def _load(target: str) -> object:
-    """Return a new object of the class `module:Class`."""
-    if "" not in sys.path and str(Path.cwd()) not in sys.path:
-        sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, but an installed command not
-    try:
-        make = resolve_name(target)
-    except (ImportError, AttributeError, ValueError) as error:
-        raise ConfigError(
-            f"{target} cannot be loaded, {error}: write module:Class, and run this command in the "
-            f"module's directory"
-        ) from error
-    if not callable(make):
-        raise ConfigError(f"{target} must be a class, or a function that returns a new object")
-    return make()
 
 
 def _settings(options: Namespace) -> dict[str, Any]:

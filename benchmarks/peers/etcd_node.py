@@ -1,0 +1,67 @@
+"""etcd with a client in asyncio as a node program: `pip install aetcd`, and `etcd` on the PATH.
+
+Each node starts one etcd with its default settings, and is the client of that one. So the callers
+are connected to the leader, and have a process of their own. Reads are linearizable.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import subprocess
+from contextlib import suppress
+from itertools import cycle
+
+import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
+
+from quorum.bench.cluster import free_ports
+from quorum.bench.load import node_parser, orders, run_load, say
+
+
+def command_line(options: argparse.Namespace, port: int) -> list[str]:
+    """Return the command that starts this member, with a port for clients."""
+    peers = [f"http://{address}" for address in options.peers.split(",")]
+    own, clients = peers[options.id], f"http://127.0.0.1:{port}"
+    return [
+        "etcd",
+        f"--name=n{options.id}",
+        f"--data-dir={options.dir}/etcd",
+        f"--initial-cluster={','.join(f'n{at}={url}' for at, url in enumerate(peers))}",
+        f"--listen-peer-urls={own}",
+        f"--initial-advertise-peer-urls={own}",
+        f"--listen-client-urls={clients}",
+        f"--advertise-client-urls={clients}",
+    ]
+
+
+async def obey(name: str, port: int) -> None:
+    """Execute the orders `role`, `load` and `lread`."""
+    keys, value = cycle([b"key-%04d" % number for number in range(1000)]), b""
+    async with aetcd.Client("127.0.0.1", port) as client:
+        requests = {
+            "load": lambda: client.put(next(keys), value),
+            "lread": lambda: client.get(next(keys)),
+        }
+        async for order in orders():
+            if order["cmd"] == "role":
+                leader = None
+                with suppress(aetcd.ClientError):
+                    leader = (await client.status()).leader
+                say(ev="role", leader=leader is not None and leader.name == name)
+            else:
+                value = os.urandom(order["size"])
+                await run_load(requests[order["cmd"]], order)
+
+
+def main() -> None:
+    options, (port,) = node_parser(__doc__).parse_args(), free_ports(1)
+    with subprocess.Popen(command_line(options, port), stdout=subprocess.DEVNULL) as etcd:
+        try:
+            asyncio.run(obey(f"n{options.id}", port))
+        finally:
+            etcd.kill()
+
+
+if __name__ == "__main__":
+    main()
