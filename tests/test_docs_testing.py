@@ -29,6 +29,7 @@ def output(tmp_path_factory):
             if fate == wanted:
                 (directory / name).write_text(code)
         options = ["-q", "-rA", "-o", "trio_mode=true", "-W", "error", "--show-capture=no"]
+        options += ["-p", "pytest_quorumkit"]  # also in an older installation of this tree
         line = [sys.executable, "-m", "pytest", *options]
         done = subprocess.run(
             line,

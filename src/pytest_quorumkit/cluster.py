@@ -1,0 +1,79 @@
+"""The cluster of the fixture, as plain tests and asyncio tests see it.
+
+The servers run in the trio thread, and not in the test's event loop. So the fixture is synchronous,
+and works with any plugin for async tests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from typing import Any
+
+import trio
+
+from pytest_quorumkit.servers import Servers, open_servers
+from quorum.facades import make_error
+from quorumkit.bridge.callers import C, Facade, as_async
+from quorumkit.bridge.from_asyncio import AsyncioCallers, awaited
+from quorumkit.bridge.from_threads import ThreadCallers, blocking, open_facade
+
+__all__ = ["AsyncioCluster", "Cluster"]
+
+
+class _Names(Facade[C, Servers]):
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of all servers, also of those that are killed."""
+        return self.inner.names
+
+    def __getitem__(self, name: str) -> Any:
+        """Return a server's replica, or its node of `catalog`. A restart makes a new one."""
+        return self.inner.facade(name, type(self.callers))
+
+
+class Cluster(_Names[ThreadCallers]):
+    """The servers of a plain test; `cluster[name]` is a replica of `quorum.blocking`."""
+
+    leader = blocking(Servers.leader, writes=False)
+    kill = blocking(Servers.kill)
+    restart = blocking(Servers.restart)
+    partition = blocking(as_async(Servers.partition))
+    heal = blocking(as_async(Servers.heal))
+
+
+class AsyncioCluster(_Names[AsyncioCallers]):
+    """The servers of an asyncio test; `cluster[name]` is a replica of `quorum.aio`."""
+
+    leader = awaited(Servers.leader, writes=False)
+    kill = awaited(Servers.kill)
+    restart = awaited(Servers.restart)
+    partition = awaited(as_async(Servers.partition))
+    heal = awaited(as_async(Servers.heal))
+
+
+def start_cluster(stack: ExitStack, *what: Any, servers: int = 3, **options: Any) -> Any:
+    """Start servers that run until the stack is closed; in asyncio, return a coroutine for that."""
+    if trio.lowlevel.in_trio_task():
+        raise RuntimeError(
+            "this test runs on trio, so nothing was started: use `quorum.testing.open_cluster`, or "
+            'with anyio, define a fixture `anyio_backend` that returns "asyncio"'
+        )
+
+    def start() -> Cluster:
+        manager = open_servers(what, servers, options)
+        return stack.enter_context(open_facade(manager, Cluster, make_error))
+
+    async def start_in_asyncio() -> AsyncioCluster:
+        cluster = start()  # it blocks the loop, so that a cancelled test leaves no server behind
+        return AsyncioCluster(AsyncioCallers(cluster.callers.portal, make_error), cluster.inner)
+
+    return start_in_asyncio() if _is_in_asyncio() else start()
+
+
+def _is_in_asyncio() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
