@@ -46,7 +46,7 @@ def is_run(page: Path, marker: str, language: str, code: str) -> bool:
     kind, _, name = marker.partition(": ")
     if not name:
         return marker in README_COMMANDS or (page.name, language) in RUN_WITHOUT_MARKERS
-    if kind in ("test", "fails"):
+    if kind in ("test", "fails", "anyio"):
         return page.name == "testing.md"
     if any(code == example.values[0] for example in test_docs_embedding.EXAMPLES):
         return True

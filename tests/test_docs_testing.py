@@ -13,7 +13,7 @@ import pytest
 pytestmark = pytest.mark.long
 
 TEXT = (Path(__file__).resolve().parent.parent / "docs" / "testing.md").read_text()
-BLOCK = r"<!-- (test|fails): (\w+\.py) -->\n```python\n(.*?)```"
+BLOCK = r"<!-- (test|fails|anyio): (\w+\.py) -->\n```python\n(.*?)```"
 
 
 @pytest.fixture(scope="module")
@@ -23,13 +23,13 @@ def output(tmp_path_factory):
     One seed is enough for the passing files.
     """
     said = ""
-    for wanted, seed in (("test", {"SIMULATE_SEED": "2"}), ("fails", {})):
+    for wanted, seed in (("test", {"SIMULATE_SEED": "2"}), ("fails", {}), ("anyio", {})):
         directory = tmp_path_factory.mktemp(wanted)
         for fate, name, code in re.findall(BLOCK, TEXT, re.DOTALL):
             if fate == wanted:
                 (directory / name).write_text(code)
-        options = ["-q", "-rA", "-o", "trio_mode=true", "-W", "error", "--show-capture=no"]
-        options += ["-p", "pytest_quorumkit"]  # also in an older installation of this tree
+        options = ["-q", "-rA", "-W", "error", "--show-capture=no", "-p", "pytest_quorumkit"]
+        options += ["-p", "no:trio"] if wanted == "anyio" else ["-o", "trio_mode=true"]
         line = [sys.executable, "-m", "pytest", *options]
         done = subprocess.run(
             line,
@@ -48,7 +48,7 @@ def test_each_file_does_what_the_page_says(fate, name, code, output):
     """It passes, or it fails, in all its tests."""
     fates = {line.split(" ")[0] for line in output.splitlines() if re.match(rf"\w+ {name}", line)}
 
-    assert {"PASSED" if fate == "test" else "FAILED"} == fates, output
+    assert {"FAILED" if fate == "fails" else "PASSED"} == fates, output
 
 
 def test_what_failures_say_is_as_printed(output):
