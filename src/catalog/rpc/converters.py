@@ -21,19 +21,18 @@ from catalog.rpc.unchecked import structure_hook
 from quorum.machine.result_codec import TUPLE_TAG
 from quorum.objects.cattrs_types import Converter
 
-OUR_PACKAGES: Final = ("catalog", "catalog_agent")
 _ONLY_TEXTS: Final = frozenset({str})
 _ARRAYS: Final = (list, tuple)
 
 
 @cache
 def is_ours(kind: Any) -> bool:
-    """Return true for a class of this project, which belongs to its protocol.
+    """Return true for a class of this package, which belongs to its protocol.
 
     Tests keep the defaults of such classes fixed, and verify that their values arrive unchanged. So
     defaults are not sent, and values are not compared at run time.
     """
-    return (get_origin(kind) or kind).__module__.partition(".")[0] in OUR_PACKAGES
+    return (get_origin(kind) or kind).__module__.partition(".")[0] == "catalog"
 
 
 class StrictConverter(Converter):
