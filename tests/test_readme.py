@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import catalog
 import quorum
 import rumor
 
@@ -75,7 +76,7 @@ def test_every_setting_and_error_named_in_the_docs_exists():
         assert hasattr(quorum.Config(), field) or hasattr(rumor.Config(), field), field
     table = (ROOT / "docs" / "guarantees.md").read_text()
     for error in re.findall(r"^\| `([A-Z]\w+)", table, re.MULTILINE):
-        assert hasattr(quorum, error), error
+        assert hasattr(quorum, error) or hasattr(catalog, error), error
 
 
 def test_the_program_about_access_control_is_denied_one_key():

@@ -101,7 +101,7 @@ def test_a_failed_full_sync_is_an_error(monkeypatch, tmp_path):
 
 def test_sqlite_syncs_to_the_drive_on_macos(tmp_path):
     """Without the setting it would use `fsync` there."""
-    with closing(Files(tmp_path)) as files:
+    with closing(Files(tmp_path, lambda _: None)) as files:
         assert [(1,)] == list(files.writer.run("PRAGMA fullfsync"))
 
 

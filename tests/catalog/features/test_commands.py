@@ -106,7 +106,6 @@ def test_drain_names_what_changed_once(registry: Registry, write: Write) -> None
         ("services", "status", "passing"),
         ("keys", "", ""),
         ("keys", "key", "k"),
-        ("history", "", ""),
     } == registry.drain()
     assert not registry.drain()
 

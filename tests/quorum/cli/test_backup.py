@@ -151,7 +151,7 @@ async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
             await recover(cluster.storages["n1"], ALONE)
             autojump_clock.autojump_threshold = 0.05  # threads restore the state
             await cluster.start("n1")
-            with pytest.raises(quorum.Indeterminate):
+            with pytest.raises(quorum.SessionExpired):
                 await session.propose(b"")
         with pytest.raises(ChangesLost):
             await anext(Changes(parts(cluster.replicas["n1"])[0], after=revision))

@@ -207,7 +207,7 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
         callers.cancel_scope.cancel()
     assert 2 == len(errors)
     assert "asks for 'wake', which Sleeper does not have" in errors[0]
-    assert "install it here, and bring new commands with `@command(since=...)`" in errors[0]
+    assert "If others run a newer release, install it here." in errors[0]
 
 
 @define

@@ -69,7 +69,7 @@ def test_a_query_does_not_import_the_servers(unused_address):
         [*line, "--agent", unused_address], capture_output=True, text=True, check=False
     )
     modules = {one.rpartition("|")[2].strip() for one in done.stderr.splitlines()}
-    heavy = {"quorum.core.raft", "rumor.core.swim", "rich", "catalog.store.store"}
+    heavy = {"quorum.core.raft", "rumor.core.swim", "catalog.store.store"}
     assert {"trio"} == modules & {"trio", *heavy}
 
 

@@ -40,5 +40,5 @@ async def test_the_permission_for_all_features_opens_no_standard_table(autojump_
                         found.add(name)
             return found
 
-        assert await tables_with_rows("root") >= {"acl-tokens", "autopilot", "queries", "sessions"}
+        assert await tables_with_rows("root") >= {"acl-tokens", "autopilot", "keys", "sessions"}
         assert await tables_with_rows("limited") == set()

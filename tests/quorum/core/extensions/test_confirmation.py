@@ -153,6 +153,7 @@ def test_a_short_step_equals_a_full_one(make_group, monkeypatch, receiver, kind,
     """Both have the same effects, and leave the same state."""
     group, request = reading(make_group)
     event = Received("c", kind(request.term + terms_ahead, request.round))
+    group.step(receiver)  # only a full step notes the time of `readiness.note_pace`
     short, full = group.nodes[receiver], deepcopy(group.nodes[receiver])
 
     effects = short.step([event], now=group.now)

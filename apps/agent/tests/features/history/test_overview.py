@@ -12,11 +12,12 @@ from catalog_agent.cli.monitoring import screen
 from catalog_agent.features.history.overview import member_problems
 from catalog_agent.features.history.requests import Overview
 from catalog_agent.monitoring import load_overview
+from catalog_agent.registry import FEATURES
 
 
 async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clock):
     """One of three servers may fail, and then none."""
-    async with open_cluster(*STANDARD, servers=3, clients=0) as cluster:
+    async with open_cluster(*STANDARD, *FEATURES, servers=3, clients=0) as cluster:
         node = cluster.nodes["s1"]
         await trio.sleep(12)
         before = screen(await load_overview(ScopedCatalog(node), Overview()))
@@ -32,7 +33,7 @@ async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clo
 async def test_a_problem_names_three_failing_instances_and_counts_the_rest(autojump_clock):
     """The worst one comes first, with its cause."""
     statuses = [Status.PASSING, Status.WARNING, *[Status.CRITICAL] * 4]
-    async with open_cluster(*STANDARD, servers=1, clients=0) as cluster:
+    async with open_cluster(*STANDARD, *FEATURES, servers=1, clients=0) as cluster:
         agent = ScopedCatalog(cluster.nodes["s1"])
         for name, status in zip("abcdef", statuses, strict=True):
             await agent.register(Service("web", id=name, checks=[TtlCheck(60, status=status)]))

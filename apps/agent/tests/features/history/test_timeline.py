@@ -24,7 +24,9 @@ from catalog.store.write import encode
 from catalog_agent.features.history import timeline
 from catalog_agent.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
 from catalog_agent.features.history.values import HistoryKind, PastInstance, Problem
+from catalog_agent.registry import FEATURES
 from quorum.core.messages import Entries
+from tests.catalog import stores
 from tests.catalog.stores import Registry
 
 NOON = 1_800_000_000_000
@@ -124,7 +126,7 @@ def test_rewinding_gives_the_instances_of_each_earlier_time(registry, write, mon
     for stamp in range(1, 150):
         write(registry, Batch([operation(), operation()]), stamp=stamp)
         past[NOON + stamp] = set(map(PastInstance.of, registry.node("n1").instances))
-    restarted = Registry()
+    restarted = Registry((*stores.FEATURES, *FEATURES))
     restarted.restore(registry.to_bytes())
     history = restarted[TIMELINE]
 
