@@ -1,11 +1,13 @@
 """Calls the methods of a `Database`: commands in savepoints, migrations, and queries on readers.
 
-Cluster time is no date. So the server that proposes a call puts its clock in front of it, and that
-is the command's `CURRENT_TIMESTAMP` on all servers.
+Cluster time is no date. So the server that proposes a call puts its clock in front of it, and the
+latest of these times is the command's `CURRENT_TIMESTAMP` on all servers. Only the leader sets it
+back, if a wrong clock has moved it into the future.
 """
 
 from __future__ import annotations
 
+import sqlite3
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -37,13 +39,13 @@ S = TypeVar("S")
 R = TypeVar("R")
 
 CLOCK_SKEW_MS: Final = 60_000
-"""The time of commands never goes back, unless by more than this: then a clock was wrong."""
+"""If the time of commands is further ahead of the leader's clock, then a clock was wrong."""
 
 MIGRATION_STEPS_PER_BYTE: Final = 20
 """The steps that a migration's statement may take beyond `STEPS_MAX`, for each byte of the file."""
 
 ANNOUNCE_SECONDS: Final = 0.5
-"""How often a server looks whether it must announce its build, or drop its log."""
+"""How often a server looks whether to announce its build, drop its log, or correct the time."""
 
 _DATED: Final = struct.Struct(">cQ")
 _DATED_MARK: Final = b"\x1b"
@@ -109,9 +111,7 @@ class Calls(Replicated[Any]):
 
     def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
         time, call = _split(payload)
-        if time is not None and not 0 < self.time - time <= CLOCK_SKEW_MS:
-            self.time = time
-        self.index = index
+        self.time, self.index = max(self.time, time), index
         if _is_own(call):
             return super()._apply(call, index, stamp)
         self._check_build(f"entry {index}")
@@ -119,7 +119,12 @@ class Calls(Replicated[Any]):
         writer = self.files.writer
         self.files.begin()
         writer.begin_command(f"entry {index} {stamp}", self.time, alone=self.is_alone)
-        result = super()._apply(call, index, stamp)
+        try:
+            result = super()._apply(call, index, stamp)
+        except sqlite3.OperationalError as error:  # from a `sqlite3.Cursor(db)`
+            if not writer.stopped_at_limit(error):
+                raise
+            result = Failed(f"OperationalError: {writer.problem}")
         problem = writer.end_command(keep=not isinstance(result, Failed))
         if writer.must_be_alone and not self.is_alone:
             raise MustBeAlone
@@ -152,8 +157,7 @@ class Calls(Replicated[Any]):
             if not isinstance(writer.fault, MachineFailed):
                 writer.fault = None  # nothing depends on a rehearsal, so a full disk stops nothing
             writer.run("PRAGMA legacy_alter_table = OFF")
-            if writer.in_transaction:
-                writer.run("ROLLBACK")
+            writer.roll_back()
 
     def _migrate_within(self, version: int, steps_max: float) -> None:
         if any(due == version for due, _, _ in self.migrations):
@@ -180,6 +184,7 @@ class Calls(Replicated[Any]):
         replica.server.before_upgrade = partial(self._before_upgrade, replica)
         start(self._announce, replica)
         start(self._drop_old_entries, replica)
+        start(self._correct_time, replica)
 
     def _before_proposal(self, request: bytes) -> None:
         if obstacle := self._obstacle:
@@ -229,12 +234,26 @@ class Calls(Replicated[Any]):
                 with suppress(QuorumError):
                     await replica.server.take_snapshot(keep_tail=False)
 
+    # The time.
 
-def _split(payload: bytes) -> tuple[int | None, bytes]:
-    """Return the time of a command and its call. One from `quorum.encode` has no time."""
+    async def _correct_time(self, replica: Replica[Any]) -> None:
+        """As the leader, set the time back if it is far ahead. Else it would stand still."""
+        tick = type(self.state)._quorum_tick  # noqa: SLF001 - ours
+        while True:
+            await trio.sleep(ANNOUNCE_SECONDS)
+            now = time_ns() // 1_000_000
+            if replica.server.is_leader and self.time - now > CLOCK_SKEW_MS:
+                text = "CURRENT_TIMESTAMP goes back by %(seconds)d s: check all clocks"
+                log_event(WARNING, "sqlite_time", text, seconds=(self.time - now) // 1000)
+                with suppress(QuorumError):
+                    await replica.do(tick, back_to=now)
+
+
+def _split(payload: bytes) -> tuple[int, bytes]:
+    """Return the time of a command and its call. One from `quorum.encode` has the time 0."""
     if payload.startswith(_DATED_MARK + bytes(2)) and len(payload) > _DATED.size:
         return _DATED.unpack_from(payload)[1], payload[_DATED.size :]
-    return None, payload
+    return 0, payload
 
 
 def _is_own(call: bytes) -> bool:

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
+from quorum.errors import ConfigError
+
 Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
 """See `Database.prepare_connection`."""
 
@@ -32,12 +34,38 @@ DESCRIBING_PRAGMAS: Final = frozenset(
 )
 """Pragmas whose argument names a table or an index. They set nothing."""
 
+_FILE_PRAGMAS: Final = frozenset(
+    {"journal_mode", "locking_mode", "synchronous", "auto_vacuum", "query_only", "optimize"}
+)
+"""Pragmas that applications set on each connection, but that are ours to choose."""
+
 _SETTERS: Final = (
     *("create_function", "create_aggregate", "create_window_function", "create_collation"),
     *("set_authorizer", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
     *("enable_load_extension", "load_extension", "deserialize", "interrupt", "close"),
 )
 _OUTLIVES: Final = "would outlive this call: make settings in `prepare_connection`"
+
+
+def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> None:
+    """Let the application prepare a connection, but not decide how and where data is stored."""
+
+    def authorize(action: int, name: str | None, *_: object) -> int:
+        if action == sqlite3.SQLITE_PRAGMA and (name or "").lower() in _FILE_PRAGMAS:
+            return sqlite3.SQLITE_IGNORE
+        return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_ATTACH else sqlite3.SQLITE_OK
+
+    db.set_authorizer(authorize)
+    try:
+        prepare(db)
+    except sqlite3.DatabaseError as error:
+        if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_AUTH:
+            raise
+        raise ConfigError(
+            "`prepare_connection` attaches a database, which would not be replicated: move its "
+            "tables into this one"
+        ) from error
+    db.set_authorizer(None)
 
 
 def watched(method: Callable[..., Any]) -> Any:
@@ -96,7 +124,7 @@ class Connection(sqlite3.Connection, ABC):
 
     def _set_up(self, prepare: Prepare) -> None:
         self._own.execute("PRAGMA temp_store = MEMORY")  # only the data directory may be writable
-        prepare(self)
+        call_prepare(prepare, self)
 
     # For the application.
 
@@ -164,10 +192,18 @@ class Connection(sqlite3.Connection, ABC):
     def _authorize(
         self, action: int, first: str | None, second: str | None, schema: str | None, _: object
     ) -> int:
-        if not self._is_trusted and (refusal := self._refusal_of(action, first, second, schema)):
+        if self._is_trusted:
+            return sqlite3.SQLITE_OK
+        if self._is_ignored(action, first):
+            return sqlite3.SQLITE_IGNORE
+        if refusal := self._refusal_of(action, first, second, schema):
             self._refusal = refusal
             return sqlite3.SQLITE_DENY
         return sqlite3.SQLITE_OK
+
+    def _is_ignored(self, _action: int, _first: str | None, /) -> bool:
+        """Return whether a statement is to do nothing."""
+        return False
 
     @abstractmethod
     def _refusal_of(

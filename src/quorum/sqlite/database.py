@@ -39,7 +39,8 @@ class Database:
         """Prepare each new connection: create functions and collations, or load extensions.
 
         Override this. Functions must be deterministic, and equal on all servers. It may also set
-        `row_factory`, and pragmas such as `cache_size`. It must not read or write tables.
+        `row_factory`, and pragmas such as `cache_size`. It must not read or write tables. Pragmas
+        about the file, such as `journal_mode` and `synchronous`, are ignored.
         """
 
     @command(name="_quorum_pause")
@@ -57,8 +58,10 @@ class Database:
         calls.builds = calls.builds.announced(server, build, voters, calls.index)
 
     @command(name="_quorum_tick")
-    def _quorum_tick(self) -> None:
-        """Do nothing but bring the time, which every call does."""
+    def _quorum_tick(self, back_to: int | None = None) -> None:
+        """Bring the time, which every call does; or set it back to this Unix time in ms."""
+        if back_to is not None:
+            self._calls.time = back_to
 
     def __setattr__(self, name: str, value: object) -> None:
         raise AttributeError(

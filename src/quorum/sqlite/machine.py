@@ -59,6 +59,8 @@ class _Key(IntEnum):
     INDEXED_BY = 10
 
 
+VERSION_QUERY: Final = f"SELECT value FROM quorum_state WHERE key = {_Key.VERSION}"  # noqa: S608
+
 _SAVE_PROGRESS: Final = (
     f"REPLACE INTO quorum_state (key, value) "  # noqa: S608 - only constants
     f"VALUES ({_Key.INDEX}, ?), ({_Key.CLOCK}, ?), ({_Key.TIME}, ?)"
@@ -73,10 +75,10 @@ _COMPUTED_INDEXES: Final = """
 """Selects the indexes with a condition, an expression, or a generated column that is not stored."""
 
 
-def create_state_table(run: Callable[..., object], schema: str | None) -> None:
+def create_state_table(run: Callable[..., object], schema: str | None, version: int = 1) -> None:
     """Add our table to a database. Without a schema, the first server's class supplies it."""
     run("CREATE TABLE quorum_state (key INTEGER PRIMARY KEY, value, active)")
-    initial = (0, 0, 1, None, schema, 0, FORMAT, 0, Builds().to_bytes(), None)
+    initial = (0, 0, version, None, schema, 0, FORMAT, 0, Builds().to_bytes(), None)
     for key, value in zip(_Key, initial, strict=True):
         run("INSERT INTO quorum_state VALUES (?, ?, NULL)", key, value)
 
@@ -215,8 +217,7 @@ class DatabaseMachine(StoredSessions):
         try:
             results = super().apply(entries)
         except MustBeAlone:
-            if self._writer.in_transaction:
-                self._writer.run("ROLLBACK")
+            self._writer.roll_back()
             commands.time, commands.builds, commands.schema = before
             self._load_sessions()
             raise

@@ -10,8 +10,9 @@ from tempfile import TemporaryDirectory
 
 from quorum.core.messages import Members, SnapshotMark
 from quorum.errors import ConfigError, StorageError
+from quorum.sqlite.connection import call_prepare
 from quorum.sqlite.database import Database
-from quorum.sqlite.machine import create_state_table
+from quorum.sqlite.machine import VERSION_QUERY, create_state_table
 from quorum.sqlite.rules import ROWID_RESERVED, check_foreign_keys, last_rowid_query, schema_problem
 from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import RealDisk
@@ -23,7 +24,8 @@ def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Dat
     """Turn an ordinary SQLite file into a backup, which `quorum.backup.restore` takes.
 
     The file is only read. Its tables become version 1, so the class's `schema` is not run: it
-    should create the same tables, for tests.
+    should create the same tables, for tests. A file from `export_file` keeps its version instead,
+    so that no migration runs twice.
 
     Args:
         file: the database. Stop its application first, or later writes are missing.
@@ -39,10 +41,10 @@ def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Dat
     with _scratch_file(backup) as copy:
         try:
             _copy_compactly(Path(file), copy, kind)
-            _adopt(copy, kind)
+            version = _adopt(copy, kind)
         except sqlite3.Error as error:
             raise ConfigError(f"{file} cannot be imported, nothing was written: {error}") from error
-        mark = SnapshotMark(index=1, term=1, members=Members(voters=("imported",)))
+        mark = SnapshotMark(index=1, term=1, members=Members(voters=("imported",)), version=version)
         draft = Draft(RealDisk(), backup.with_name(f"{backup.name}.new"), mark, sync=True)
         try:
             with copy.open("rb") as source:
@@ -56,6 +58,8 @@ def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Dat
 def export_file(backup: str | Path, file: str | Path) -> None:
     """Turn the backup of a `Database` into an ordinary SQLite file, which must not exist.
 
+    After a migration the file has the view `quorum_version`, which `import_file` reads.
+
     Raises:
         StorageError: the backup is damaged, or is not that of a database; nothing was written.
         OSError: a file cannot be read or written.
@@ -64,10 +68,12 @@ def export_file(backup: str | Path, file: str | Path) -> None:
     file, disk = Path(file), RealDisk()
     with _scratch_file(file) as copy:
         try:
-            with open_backup(Path(backup)) as (_, chunks), copy.open("wb") as target:
+            with open_backup(Path(backup)) as (mark, chunks), copy.open("wb") as target:
                 target.writelines(chunks)
             with closing(sqlite3.Connection(copy)) as db:
                 db.executescript("PRAGMA journal_mode = DELETE; DROP TABLE quorum_state")
+                if mark.version > 1:
+                    db.execute(f"CREATE VIEW quorum_version AS SELECT {mark.version} AS version")
         except sqlite3.Error as error:
             raise StorageError(f"{backup} is not the backup of a database: {error}") from error
         with closing(disk.reopen(copy)) as written:
@@ -87,7 +93,7 @@ def _scratch_file(result: Path) -> Iterator[Path]:
 
 def _copy_compactly(file: Path, copy: Path, kind: type[Database]) -> None:
     with closing(sqlite3.Connection(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as db:
-        kind.prepare_connection(db)
+        call_prepare(kind.prepare_connection, db)
         db.execute("PRAGMA temp_store = MEMORY")
         db.row_factory = None
         if db.execute("PRAGMA auto_vacuum").fetchall() == [(0,)]:
@@ -95,10 +101,10 @@ def _copy_compactly(file: Path, copy: Path, kind: type[Database]) -> None:
         db.execute("VACUUM INTO ?", (str(copy),))
 
 
-def _adopt(path: Path, kind: type[Database]) -> None:
-    """Check that a file keeps the rules of a `Database`, and add our table."""
+def _adopt(path: Path, kind: type[Database]) -> int:
+    """Check that a file keeps the rules of a `Database`, add our table, and return its version."""
     with closing(sqlite3.Connection(path)) as db:
-        kind.prepare_connection(db)
+        call_prepare(kind.prepare_connection, db)
         db.row_factory, db.text_factory = None, str
         definitions = db.execute("SELECT sql FROM sqlite_schema WHERE type = 'table'").fetchall()
         if problem := schema_problem([sql for (sql,) in definitions], set()):
@@ -107,6 +113,20 @@ def _adopt(path: Path, kind: type[Database]) -> None:
             raise sqlite3.NotSupportedError(ROWID_RESERVED)
         check_foreign_keys(db.execute("PRAGMA foreign_key_check").fetchmany(1))
         db.execute("PRAGMA auto_vacuum = FULL")  # it may have been incremental
-        db.execute("DROP TABLE IF EXISTS quorum_state")  # it may be the file of a server
-        create_state_table(lambda sql, *values: db.execute(sql, values), None)
+        version = _version_of(db)
+        db.executescript("DROP TABLE IF EXISTS quorum_state; DROP VIEW IF EXISTS quorum_version")
+        create_state_table(lambda sql, *values: db.execute(sql, values), None, version)
         db.commit()
+    return version
+
+
+def _version_of(db: sqlite3.Connection) -> int:
+    """Return the version of an exported file, or of a server's own file; else 1."""
+    queries = {
+        "quorum_version": "SELECT * FROM quorum_version",
+        "quorum_state": VERSION_QUERY,
+    }
+    for (name,) in db.execute("SELECT name FROM sqlite_schema").fetchall():
+        if name in queries:
+            return int(db.execute(queries[name]).fetchall()[0][0])
+    return 1

@@ -21,6 +21,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final, NoReturn
 
 from quorum.errors import MachineFailed
@@ -39,6 +40,7 @@ from quorum.sqlite.functions import Functions
 from quorum.sqlite.rules import (
     ROWID_MAX,
     ROWID_RESERVED,
+    Dependents,
     check_foreign_keys,
     last_rowid_query,
     schema_problem,
@@ -114,6 +116,9 @@ class Writer(Connection):
         """The version of the schema, and its `last_rowid_query`."""
         self._dropped: set[str] = set()
         """The tables that the statement under way drops."""
+        self._dropped_triggers: set[str] = set()
+        """The triggers that the migration under way has dropped by their names."""
+        self._has_analyzed = False
         self._running: Any = None
         self._steps_max: float = STEPS_MAX
         super().__init__(path, prepare, mode="rwc")
@@ -150,36 +155,51 @@ class Writer(Connection):
     def begin_command(self, seed: str, time: int | None, *, alone: bool) -> None:
         """Begin a command in the open transaction."""
         self._begin(seed, time, STEPS_MAX if alone else STEPS_MAX // 4, alone=alone)
-        self.run("SAVEPOINT quorum_command")
 
     def end_command(self, *, keep: bool) -> str:
         """Keep or undo the changes of a command. Return a reason if they cannot be kept."""
         problem = self._end()
-        if self.in_transaction:
-            try:
+        try:
+            if self.in_transaction:
                 self._release(keep=keep and not problem)
-            except sqlite3.OperationalError as error:
-                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
-                    raise
-                self._close_foreign_cursors()
-                self._release(keep=keep and not problem)
+        except sqlite3.DatabaseError as error:
+            if is_local(error):
+                raise
+            self.roll_back()
+            self.must_be_alone, problem = True, f"a virtual table cannot save its changes: {error}"
+        if self._has_analyzed:
+            self._reload_statistics()
         return problem
+
+    def roll_back(self) -> None:
+        """Undo the open transaction, if there is one."""
+        if self.in_transaction:
+            self.run("ROLLBACK")
+        self._reload_statistics()
 
     @contextmanager
     def migrating(self, seed: str, time: int, steps_max: float) -> Iterator[None]:
         """Run a migration in the open transaction, which must be rolled back if this raises."""
+        dependents = Dependents(self.run)
         self._begin(seed, time, steps_max, alone=True)
-        self._in_migration = True
+        self._in_migration, self._dropped_triggers = True, set()
         try:
             yield
         finally:
             self._in_migration = False
-            problem = self._end()
+            problem = self.end_command(keep=True)
             self.run("PRAGMA legacy_alter_table = OFF")
             sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
-        if problem:
+        if problem := problem or dependents.problem(self._dropped_triggers):
             raise sqlite3.NotSupportedError(problem)
+        if self.run("SELECT 1 FROM temp.sqlite_schema"):
+            raise sqlite3.NotSupportedError("a migration must drop its temporary tables")
         check_foreign_keys(self.run("SELECT * FROM pragma_foreign_key_check LIMIT 1"))
+
+    def stopped_at_limit(self, error: Exception) -> bool:
+        """Return whether this error only tells that the command has taken too many steps."""
+        code = getattr(error, "sqlite_errorcode", None)
+        return code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit
 
     def abort(self) -> None:
         """End the statement under way, and refuse all others. Any thread may call this."""
@@ -197,6 +217,8 @@ class Writer(Connection):
         self._functions.begin(seed, time)
         self._steps_max, self._is_alone, self.problem = steps_max, alone, ""
         self._is_over_limit = self.must_be_alone = False
+        self._running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
+        self.run("SAVEPOINT quorum_command")
         self._begin_call()
 
     def _end(self) -> str:
@@ -225,7 +247,18 @@ class Writer(Connection):
     def _release(self, *, keep: bool) -> None:
         if not keep:
             self.run("ROLLBACK TO quorum_command")
-        self.run("RELEASE quorum_command")
+        try:
+            self.run("RELEASE quorum_command")
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
+                raise
+            self._close_foreign_cursors()
+            self.run("RELEASE quorum_command")
+
+    def _reload_statistics(self) -> None:
+        """Plan statements by the statistics in the file. A rollback leaves others in memory."""
+        self._has_analyzed = False
+        self.run("PRAGMA writable_schema = RESET")
 
     def _close_foreign_cursors(self) -> None:
         """Close the cursors that were made by `sqlite3.Cursor(db)`, of which we know nothing."""
@@ -271,7 +304,7 @@ class Writer(Connection):
             return sqlite3.OperationalError(
                 f"{error}: fetch all rows of its other statements first"
             )
-        if code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit:
+        if self.stopped_at_limit(error):
             return sqlite3.OperationalError(self.problem)
         if is_local(error):
             self.fault = error
@@ -289,6 +322,10 @@ class Writer(Connection):
             self.problem = too_many_steps(int(self._steps_max))
         return self._is_over_limit
 
+    def _is_ignored(self, action: int, first: str | None) -> bool:
+        """Let a migration's script have `BEGIN` and `COMMIT`, as in SQLite's procedure."""
+        return self._in_migration and action == sqlite3.SQLITE_TRANSACTION and first != "ROLLBACK"
+
     def _refusal_of(
         self, action: int, first: str | None, second: str | None, schema: str | None
     ) -> str:
@@ -297,7 +334,8 @@ class Writer(Connection):
             return _ONE_TRANSACTION
         if action == sqlite3.SQLITE_PRAGMA:
             return "" if self._allows_pragma(name, second) else f"PRAGMA {name} is not replicated"
-        if action == sqlite3.SQLITE_ATTACH or (schema == "temp" and action not in _MAY_NAME_TEMP):
+        is_temporary = schema == "temp" and action not in _MAY_NAME_TEMP
+        if action == sqlite3.SQLITE_ATTACH or (is_temporary and not self._in_migration):
             return "attached and temporary tables are not replicated: use ordinary ones"
         if name in _RESERVED and action != sqlite3.SQLITE_ANALYZE:
             return f"the name {name} is reserved"
@@ -312,12 +350,16 @@ class Writer(Connection):
 
     def _note_change(self, action: int, table: str) -> str:
         """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
+        if action == sqlite3.SQLITE_ANALYZE or table.startswith("sqlite_stat"):
+            self._has_analyzed = True
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
             self._changes_tables = True
             self._rowid_query = (-1, "")  # after a rollback the same version may come again
         elif action == sqlite3.SQLITE_DROP_TABLE:
             self._rowid_query = (-1, "")
             self._dropped.add(table)
+        elif action == sqlite3.SQLITE_DROP_TRIGGER and not self._dropped:
+            self._dropped_triggers.add(table)
         elif action in _CHANGES_ROWS and self._dropped and not table.startswith("sqlite_"):
             refusal = f"this DROP TABLE would change the rows of {table}: use a `@migration`"
             return "" if table in self._dropped else refusal

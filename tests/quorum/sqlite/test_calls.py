@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from contextlib import closing
 from typing import Any
 
 import cbor2
 import pytest
+import trio
 
 from quorum import ConfigError, Failed, command, encode, migration
-from quorum.sqlite import calls, connection, writer
+from quorum.sqlite import calls, connection, import_file, writer
 from quorum.testing import open_cluster
 from tests.quorum.sqlite.shop import ADD, ENDLESS, Shop, apply, names, run, select, start
 
@@ -104,6 +106,21 @@ def test_an_endless_statement_fails_only_its_command(monkeypatch, statement, cat
     assert ["a", "b"] == names(machine)
 
 
+def test_an_endless_statement_of_a_foreign_cursor_fails_only_its_command(monkeypatch):
+    """The connection does not see that cursor's calls."""
+    monkeypatch.setattr(writer, "STEPS_MAX", 400_000)
+
+    class Endless(Shop):
+        @command
+        def count(self) -> None:
+            sqlite3.Cursor(self.db).execute(ENDLESS)
+
+    machine = start(kind=Endless)
+    _, result, _ = apply(machine, 1, run(ADD("a")), encode(Endless.count), run(ADD("b")))
+    assert "was stopped after 400,000 steps" in result.reason
+    assert ["a", "b"] == names(machine)
+
+
 def test_an_endless_query_ends_without_a_timeout(monkeypatch):
     """So it cannot block the event loop or a thread for ever."""
     monkeypatch.setattr(connection, "QUERY_STEPS_MAX", 400_000)
@@ -156,6 +173,58 @@ def test_one_method_prepares_the_connections_of_commands_queries_and_copies(tmp_
     machine.close()
 
 
+def preparing(script: str) -> Any:
+    """Return a shop that runs a script on each connection."""
+
+    class Prepared(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.executescript(script)
+
+    return Prepared
+
+
+@pytest.mark.parametrize(
+    "pragma", ["journal_mode = WAL", "journal_mode = DELETE", "locking_mode = EXCLUSIVE"]
+)
+def test_the_usual_settings_of_an_application_do_not_change_how_the_file_is_kept(tmp_path, pragma):
+    """They would make the import fail, or lock the queries out."""
+    kind = preparing(f"PRAGMA {pragma}")
+    with closing(sqlite3.connect(tmp_path / "app.sqlite")) as db:
+        db.executescript(Shop.schema)
+    import_file(tmp_path / "app.sqlite", tmp_path / "backup", kind)
+    machine = start(kind=kind)
+    apply(machine, 1, run(ADD("a")))
+    machine.restore(machine.snapshot())
+    assert ["a"] == names(machine)
+
+
+def test_no_database_can_be_attached_beforehand(tmp_path):
+    """Commands could write to it, and no snapshot would have those rows."""
+    with pytest.raises(ConfigError, match="would not be replicated"):
+        start(tmp_path, preparing("ATTACH ':memory:' AS other"))
+
+
+async def test_only_the_leader_sets_the_time_back(autojump_clock, monkeypatch, caplog):
+    """A command that has waited does not. So a wrong clock does not stop the time for ever."""
+
+    async def time_at(seconds: int) -> int:
+        with monkeypatch.context() as patch:
+            patch.setattr(calls, "time_ns", lambda: seconds * 10**9)
+            ((text,),) = await shop.do(Shop.run, ["SELECT strftime('%s')"])
+        return int(text)
+
+    async with open_cluster(Shop) as cluster:
+        shop, now = cluster.replicas["n1"], 10**9
+        monkeypatch.setattr(calls, "time_ns", lambda: now * 10**9)
+        await shop.do(Shop.add, "a")
+        await trio.sleep(2)
+        assert [now, 2 * now] == [await time_at(now - 3600), await time_at(2 * now)]
+        await trio.sleep(2)
+        assert now == await time_at(now)
+        assert "CURRENT_TIMESTAMP goes back" in caplog.text
+
+
 @pytest.mark.usefixtures("one_old_server")
 async def test_commands_and_migrations_have_the_time_of_their_proposer(autojump_clock, monkeypatch):
     """It is equal on all servers and in a replay. A slightly late clock sets nothing back."""
@@ -167,9 +236,9 @@ async def test_commands_and_migrations_have_the_time_of_their_proposer(autojump_
 
     forms = ["CURRENT_TIMESTAMP", "datetime('NOW')", "datetime()", "strftime('%Y-%m-%d %H:%M:%S')"]
     forms += ["CURRENT_DATE || ' ' || CURRENT_TIME", "datetime('now', '+0 days')"]
+    monkeypatch.setattr(calls, "time_ns", lambda: 10**18)
     async with open_cluster(Dated) as cluster:
         shop = cluster.replicas["n1"]
-        monkeypatch.setattr(calls, "time_ns", lambda: 10**18)
         for form in forms:
             await shop.do(Shop.run, [f"INSERT INTO items (name) VALUES ({form})"])
             monkeypatch.setattr(calls, "time_ns", lambda: 10**18 - 5 * 10**9)

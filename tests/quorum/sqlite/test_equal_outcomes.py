@@ -62,6 +62,28 @@ def test_a_damaged_full_text_index_fails_alike_after_a_restart():
     assert isinstance(results[2], Failed)
 
 
+def test_a_full_text_index_that_cannot_save_its_changes_fails_only_the_command():
+    """It writes them when the command has ended."""
+    create = run("CREATE VIRTUAL TABLE f USING fts5(a)")
+    damage = run("INSERT INTO f VALUES ('a')", "DELETE FROM f_data")
+    results = outcomes(create, damage, run("INSERT INTO f VALUES ('a')"), run(ADD("a")))
+    assert [False, True, False, False] == [isinstance(each, Failed) for each in results]
+
+
+@pytest.mark.parametrize("change", [("ANALYZE", "SELECT wrong"), ("DELETE FROM sqlite_stat1",)])
+def test_statements_are_planned_by_the_statistics_in_the_file(change):
+    """Otherwise a server that has restarted would find rows in another order."""
+    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)"
+    create = ("CREATE TABLE t (a, b)", "CREATE INDEX a ON t (a)", "CREATE INDEX b ON t (b)")
+    fill = (f"{rows} INSERT INTO t SELECT i, 1 FROM n", "ANALYZE", "UPDATE t SET a = b, b = a")
+    plan = run("EXPLAIN QUERY PLAN SELECT * FROM t WHERE a = 1 AND b = 1")
+    machine = start()
+    apply(machine, 1, run(*create, *fill))
+    _, before_restart = apply(machine, 2, run(*change), plan)
+    machine.restore(machine.snapshot())
+    assert [before_restart] == apply(machine, 4, plan)
+
+
 @pytest.mark.parametrize(
     "statements",
     [

@@ -14,7 +14,15 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from quorum import ConfigError, JournalStorage, MachineFailed, Members, StorageError, command
+from quorum import (
+    ConfigError,
+    JournalStorage,
+    MachineFailed,
+    Members,
+    StorageError,
+    command,
+    migration,
+)
 from quorum.backup import restore
 from quorum.cli.app import main
 from quorum.sqlite import export_file, files, import_file
@@ -204,6 +212,31 @@ async def test_an_ordinary_file_founds_a_cluster_and_comes_out_again(nursery, tm
         export_file(backup, source)
     with pytest.raises(StorageError, match="not an intact backup"):
         export_file(source, tmp_path / "other")
+
+
+@pytest.mark.parametrize("exported", [True, False], ids=["exported", "a server's own"])
+async def test_a_file_that_moves_in_again_is_not_migrated_again(nursery, tmp_path, exported):
+    """A migration that converts values would succeed a second time."""
+
+    class Shouting(Shop):
+        @migration(2)
+        def shout(self) -> None:
+            self.db.execute("UPDATE items SET name = name || '!'")
+
+    file = ordinary(tmp_path / "app.sqlite", ADD("pear"))
+    for folder in (tmp_path / "first", tmp_path / "second"):
+        folder.mkdir()
+        import_file(file, folder / "in")
+        storage = JournalStorage(folder / "ann", node="ann", cluster="shop")
+        await restore(folder / "in", storage, Members(voters=("ann",)))
+        cluster = await start_cluster(nursery, folder, Shouting, names=("ann",))
+        ann = cluster.replicas["ann"]
+        await ann.server.upgrade(2)
+        assert ["pear!"] == await ann.read(Shop.names)
+        await ann.server.backup(folder / "out")
+        await cluster.stop("ann")
+        export_file(folder / "out", folder / "out.sqlite")
+        (file,) = folder.glob("out.sqlite" if exported else "ann/state/*.sqlite")
 
 
 @pytest.mark.parametrize(

@@ -46,6 +46,10 @@ def release(script: str) -> Any:
     [
         REBUILD,
         f"PRAGMA foreign_keys = OFF; {REBUILD} PRAGMA foreign_key_check; PRAGMA foreign_keys = ON",
+        f"PRAGMA foreign_keys = OFF; BEGIN; {REBUILD} COMMIT; PRAGMA foreign_keys = ON",
+        """CREATE TEMP TABLE old AS SELECT id FROM items; DROP TABLE items;
+        CREATE TABLE items (id INTEGER PRIMARY KEY); INSERT INTO items SELECT id FROM old;
+        DROP TABLE old""",
         f"CREATE VIEW v AS SELECT * FROM items; PRAGMA legacy_alter_table = ON; {REBUILD}",
         "ALTER TABLE items ADD price INTEGER NOT NULL DEFAULT 1 CHECK (price > 0)",
         "ALTER TABLE items ADD size INTEGER AS (length(name)) NOT NULL",
@@ -76,7 +80,9 @@ def test_every_way_to_change_a_table_keeps_its_children(script):
         ("DELETE FROM items", sqlite3.IntegrityError, "row 1 of orders"),
         ("ALTER TABLE items ADD a DEFAULT 0 CHECK (a > 0)", sqlite3.DatabaseError, "CHECK"),
         ("UPDATE OR ROLLBACK items SET name = NULL", sqlite3.IntegrityError, "NOT NULL"),
-        ("COMMIT", sqlite3.NotSupportedError, "one transaction"),
+        ("COMMIT; ROLLBACK", sqlite3.NotSupportedError, "one transaction"),
+        ("CREATE TEMP TABLE codes (code CHECK (0))", sqlite3.NotSupportedError, "temporary"),
+        ("ALTER TABLE items RENAME TO old; DROP TABLE old", sqlite3.NotSupportedError, "to old"),
         (ENDLESS, sqlite3.OperationalError, "was stopped after"),
     ],
 )
@@ -99,6 +105,38 @@ async def test_a_migration_that_fails_on_the_real_data_is_rolled_back(
             await shop.do(Shop.run, ["INSERT INTO orders (item) VALUES (99)"])
         assert [["pear", "pear"]] * 3 == [each.names() for each in await cluster.settle()]
         assert {1} == {server.statistics().version for server in cluster.servers.values()}
+
+
+TRIGGER = "CREATE TRIGGER Log AFTER INSERT ON items BEGIN INSERT INTO codes VALUES (new.name); END"
+
+
+@pytest.mark.parametrize(
+    "script", [f"{REBUILD} {TRIGGER}", f"DROP TRIGGER log; {REBUILD}", "DROP TABLE items"]
+)
+def test_a_rebuilt_table_loses_no_trigger_unnoticed(script):
+    """Alembic forgets triggers. These scripts keep the trigger, or mean to drop it."""
+    forgetful, careful = start(kind=release(REBUILD)), start(kind=release(script))
+    for machine in (forgetful, careful):
+        apply(machine, 1, run(TRIGGER))
+    with pytest.raises(sqlite3.NotSupportedError, match="trigger log was lost"):
+        forgetful.rehearsal(2)()
+    careful.rehearsal(2)()
+    switch_version(careful, 1, 2, 2)
+
+
+def test_a_statement_that_a_migration_leaves_open_does_not_prevent_the_commit():
+    """The rehearsal would not notice that, because it never commits."""
+    kept = []
+
+    class Careless(Shop):
+        @migration(2)
+        def change(self) -> None:
+            kept.append(sqlite3.Cursor(self.db).execute("UPDATE items SET name = 'x' RETURNING id"))
+
+    machine = start(kind=Careless)
+    apply(machine, 1, run(*map(ADD, "abc")))
+    switch_version(machine, 1, 2, 2)
+    assert [["x"]] == select(machine, "SELECT DISTINCT name FROM items")
 
 
 @pytest.mark.usefixtures("one_old_server")
