@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import quorum.blocking
 from catalog import agent, api, standard
@@ -68,7 +68,12 @@ __all__ = [
 T = TypeVar("T")
 V = TypeVar("V")
 C = TypeVar("C")
-R = TypeVar("R", bound=client.Registry)
+if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
+    import typing_extensions
+
+    R = typing_extensions.TypeVar("R", bound=client.Registry, default=client.Registry)
+else:
+    R = TypeVar("R", bound=client.Registry)
 
 
 class Held(HeldFacade[ThreadCallers]):

@@ -12,6 +12,7 @@ from quorum.machine.sessions import Sessions
 from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.pending.requests import Pending
+from quorum.settings import Settings
 from quorum.trio import recovery, retry, server
 from quorum.trio.remote import channel
 from tests.sabotage.rows import Named, broken
@@ -78,6 +79,16 @@ def bootstrap_without_search(patch):
 
     patch.setattr(MemoryLink, "find_cluster", find_nothing)
     patch.setattr(TcpLinks, "find_cluster", find_nothing)
+
+
+WIPED = "test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_down"
+
+
+@broken(Named(f"tests/quorum/trio/test_serve.py::{WIPED}"))
+def majority_founds_alone(patch):
+    """`serve` founds a cluster although a member has not answered."""
+    parts = Settings.parts
+    patch.setattr(Settings, "parts", lambda settings, **_: parts(settings))
 
 
 @broken(Named(f"{LOST}disks_can_be_replaced_one_by_one_guided_by_readiness"))

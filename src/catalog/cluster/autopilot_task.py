@@ -120,8 +120,8 @@ class Autopilot:
         others = [one for one in self._servers if one != name]
         living = [one for one in others if self._status(one) is GossipStatus.ALIVE]
         missing = lacks(self._agents.me.metadata.features, self._agents.common_features(living))
-        is_starting = trio.current_time() < self._begun + OBSTACLES_SECONDS
-        if not missing or is_starting or self._server.leader is not None:
+        is_recent = trio.current_time() < (self._leader_lost or self._begun) + OBSTACLES_SECONDS
+        if not missing or is_recent or self._server.leader is not None:
             return ""
         return (
             f"{name} knows no leader, and lacks {missing}, which all other running servers have. "

@@ -162,7 +162,7 @@ class Serving:
         if self.connections >= CONNECTIONS_MAX:
             return f"{CONNECTIONS_MAX} connections"
         if self._hosts[host] >= self._per_host_max:
-            return f"{self._per_host_max} connections from {host}"
+            return f"{self._per_host_max} connections from {host} (`connections_per_host_max`)"
         return ""
 
     async def _greet(self, raw: trio.SocketStream) -> tuple[Channel, Stream]:

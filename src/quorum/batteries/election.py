@@ -73,14 +73,14 @@ def lead(
 ) -> None: ...
 def lead(
     lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
-) -> Coroutine[Any, Any, None] | None:
+) -> Any:
     """Run `job(token)` while holding the lock, so that only one caller runs it at a time.
 
     The job is cancelled when the lease is lost, and restarted when the lock is acquired again. If
     it returns or raises, this function does the same, and another caller takes over. An error is
     also logged, because nothing may await this call. See `hold` for the arguments.
     """
-    turn = partial(hold, lock, name=name, holder=holder, lease=lease)
+    turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
     if not is_blocking(lock):
         return _lead(turn, job)
     while True:
@@ -110,7 +110,7 @@ def leading(
 ) -> AbstractContextManager[None]: ...
 def leading(
     lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
-) -> AbstractAsyncContextManager[None] | AbstractContextManager[None]:
+) -> Any:
     """Take part in the election in the background, and run `job(token)` whenever elected.
 
     The block begins at once. At its end the job is cancelled and awaited, and the lock is released.

@@ -135,13 +135,14 @@ async def test_gossip_needs_the_key(agents):
                 pass
 
 
-async def test_one_host_gets_no_more_than_its_share(agents):
+async def test_one_host_gets_no_more_than_its_share(agents, caplog):
     """The next connection is closed, and there is room again when one ends."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, connections_per_host_max=2)
     async with connect(server.address), connect(server.address):
         with pytest.raises(NoServers):
             async with connect(server.address):
                 pass
+    assert "`connections_per_host_max`" in caplog.text
     with trio.fail_after(10):
         while True:
             try:

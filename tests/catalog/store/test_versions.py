@@ -323,6 +323,21 @@ async def test_a_removed_server_that_returns_with_the_old_release_says_what_it_l
         assert [2] * 4 == [server.db.version("counters") for server in cluster.servers]
 
 
+async def test_the_last_old_server_does_not_take_an_election_for_its_exclusion(
+    autojump_clock, caplog
+):
+    """All others have a newer release, and it has no leader, but only for a moment."""
+    async with open_cluster(FIRST, clients=0) as cluster:
+        for name in ("s1", "s2"):
+            await restart(cluster, name, SECOND)
+        for _ in range(5):
+            await trio.sleep(7)
+            cluster.partition("s3")
+            await trio.sleep(2)
+            cluster.heal()
+        assert "is not admitted" not in caplog.text
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("entries", [1, 100], ids=["from its log", "from its snapshot"])
 async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, entries):

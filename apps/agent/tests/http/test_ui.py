@@ -91,8 +91,9 @@ def test_a_failing_service_shows_its_cause_as_text(visit, server):
     server.put("agent/service/register", json={"Name": name, "Tags": ["v2"], "Check": check})
     expect(panel(page, "Latest events")).to_contain_text(f"{name} on s1 registered")
 
-    server.put("agent/check/fail/up", params={"note": output})
+    server.put("agent/check/fail/up", params={"note": f"{output}: run `ping`"})
     expect(panel(page, "Needs attention")).to_contain_text(f"TTL check failed: {output}")
+    expect(panel(page, "Needs attention").locator("code")).to_have_text("ping")
     panel(page, "Needs attention").get_by_role("link", name=name).click()
     expect(panel(page, "Instances")).to_contain_text(output)
     expect(panel(page, "Instances")).to_contain_text("critical since")

@@ -52,7 +52,7 @@ export function Panel({ title, aside, children }) {
 
 /** Shows the error of a query, and what the child function makes of its data. */
 export function Loaded({ live: { data, error }, children }) {
-  return html` ${error && html`<p class="notice critical" role="alert">${error.message}</p>`}
+  return html` ${error && html`<p class="notice critical" role="alert">${withCode(error.message)}</p>`}
   ${data === undefined ? !error && html`<p class="faint">Loading…</p>` : children(data)}`;
 }
 
@@ -103,6 +103,10 @@ export function Field({ label, name, ...rest }) {
   return html`<label>${label}<input type="search" ref=${input} name=${name} ...${rest} /></label>`;
 }
 
+/** Shows the parts of a text that are in backticks as code. */
+export const withCode = (text = "") =>
+  text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+
 /** An event or a problem with its cause; it links to its subject. */
 export function Finding({ status, text, cause, service, node }) {
   const target = service ? link("services", { name: service }) : node && link("history", { node });
@@ -110,8 +114,8 @@ export function Finding({ status, text, cause, service, node }) {
   return html`<div class="finding">
     <${Sign} status=${status} />
     <div>
-      ${target ? html`<a href=${target}>${text}</a>` : html`<b>${text}</b>`}
-      ${cause && html`<span class="cause">: ${reason}</span>`}
+      ${target ? html`<a href=${target}>${withCode(text)}</a>` : html`<b>${withCode(text)}</b>`}
+      ${cause && html`<span class="cause">: ${withCode(reason)}</span>`}
       ${details && html`<small class="faint">${details}</small>`}
     </div>
   </div>`;

@@ -36,7 +36,8 @@ function Summaries({ overview: { services, problems } }) {
     const present = STATUSES.filter((status) => one[status]);
     return [
       html`<${Sign} status=${worst((status) => one[status] || (status === "warning" && fails(one)))} />
-        <a href=${link("services", { name: one.name })}>${one.name}</a>`,
+        <a href=${link("services", { name: one.name })}>${one.name}</a>
+        ${one.name === "consul" && html`<span class="faint"> the servers, under Consul's name for them</span>`}`,
       html`<span class="bar"
           >${present.map((status) => html`<i class=${status} style=${{ flexGrow: one[status] }} />`)}</span
         >
