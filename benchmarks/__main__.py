@@ -17,6 +17,7 @@ BENCHMARKS = {
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
     "failover": "SIGKILL of the leader under load, and spurious elections",
     "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
+    "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
     "sqlite": "writes to a replicated SQLite database, beside dqlite",
     "core": "the Raft core alone: three servers in one thread, no input or output",
     "wire": "messages as bytes, beside cbor2",

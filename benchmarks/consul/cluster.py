@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPMessage
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -122,6 +122,11 @@ class Cluster:
 
     def ask(self, node: Node, path: str, body: Any = None) -> Any:
         """Make one request, a PUT if it has a body, and return the decoded answer."""
+        _, answer = self.fetch(node, path, body)
+        return json.loads(answer) if answer else None
+
+    def fetch(self, node: Node, path: str, body: Any = None) -> tuple[HTTPMessage, bytes]:
+        """Like `ask`, but return the headers and the bytes of the answer."""
         method, data = ("GET", None) if body is None else ("PUT", json.dumps(body))
         try:
             with closing(HTTPConnection(at(node.http), timeout=PATIENCE)) as connection:
@@ -132,7 +137,24 @@ class Cluster:
             raise Failed(f"{path}: {error!r}") from None
         if response.status != 200:
             raise Failed(f"{path}: status {response.status}: {answer[:200]!r}")
-        return json.loads(answer) if answer else None
+        return response.headers, answer
+
+    def start(self, log: Path, line: Any) -> None:
+        """Start an agent that appends to this log file."""
+        environment = {**os.environ, "CHECKPOINT_DISABLE": "1"}
+        with log.open("ab") as file:
+            self.processes[log] = subprocess.Popen(line, stdout=file, stderr=file, env=environment)
+
+    def restart(self, node: Node) -> None:
+        """Kill an agent, and start it again with its data."""
+        log = next(log for log in self.processes if log.stem == node.name)
+        self.kill(log)
+        self.start(log, self.processes[log].args)
+
+    def kill(self, log: Path) -> None:
+        """Kill the agent with this log file, and wait until it has ended."""
+        self.processes[log].kill()
+        self.processes[log].wait()
 
     def load(self, mode: str = "http", **job: Any) -> dict[str, float]:
         """Run the load generator, which checks each answer; `job` has the fields of its `job`."""
@@ -184,12 +206,9 @@ def open_cluster(command: Command, sizes: Sizes, *, acl: bool) -> Iterator[Clust
         for node in nodes:
             seeds = [at(other.gossip) for other in nodes[:-1] if other is not node]
             line = command(node, seeds, Path(directory, node.name), acl)
-            path = Path(directory, f"{node.name}.log")
-            log = stack.enter_context(path.open("wb"))
-            environment = {**os.environ, "CHECKPOINT_DISABLE": "1"}
-            process = subprocess.Popen(line, stdout=log, stderr=log, env=environment)
-            cluster.processes[path] = stack.enter_context(process)
-            stack.callback(process.kill)
+            log = Path(directory, f"{node.name}.log")
+            cluster.start(log, line)
+            stack.callback(cluster.kill, log)
         cluster.settle()
         cluster.wait("four nodes", lambda: len(cluster.ask(cluster.agent, "catalog/nodes")) == 4)
         yield cluster

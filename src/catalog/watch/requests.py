@@ -130,3 +130,20 @@ class WatchMany(Streaming, Request[WatchBatch]):
     def wait_seconds(self) -> float:
         """See `Request.wait_seconds`."""
         return self.wait
+
+
+@frozen
+class TableSummary:
+    """A table that an application has declared."""
+
+    name: str
+    feature: str
+    rows: int
+    """The number of rows that the caller may read."""
+    indexes: tuple[str, ...] = ()
+
+
+@request(needs=FILTERED)
+@frozen
+class Tables(Request[tuple[TableSummary, ...]]):
+    """List the application's tables to which the caller may subscribe, as one server has them."""

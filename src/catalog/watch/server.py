@@ -12,13 +12,15 @@ from attrs import define, field
 
 from catalog.errors import Overloaded
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.rpc.converters import is_ours
 from catalog.rpc.errors import fault_of
 from catalog.rpc.request import PUSHES_MAX, answers
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.replica import Replica
+from catalog.store.table import Table
 from catalog.store.topics import Topic
 from catalog.watch.feed import Delta, Feed
-from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
+from catalog.watch.requests import Tables, TableSummary, Watch, WatchBatch, WatchMany, WatchUpdate
 from quorumkit.wakeup import Wakeup
 
 KEPT_SECONDS: Final = 60.0
@@ -77,6 +79,19 @@ class Subscriptions:
         """The deltas of the present state. Subscribers share them, so each is encoded once."""
         self._deltas_state = (0, 0)
         self._deltas_size = 0
+
+    @answers(Tables)
+    async def tables(self, request: Tables) -> tuple[TableSummary, ...]:
+        """Describe the tables, without what a subscription would hide from the caller."""
+        await trio.lowlevel.checkpoint()
+        db, caller, found = self._replica.store, request.caller, []
+        for name, table in sorted(db.tables.items()):
+            if not isinstance(table, Table) or is_ours(table.row):
+                continue
+            if all(map(caller.may, Feed(db, table.topic()).needs())):
+                rows = sum(table.shown(row, caller) is not None for row in db[table].all())
+                found.append(TableSummary(name, db.feature_of(table), rows, tuple(table.indexes)))
+        return tuple(found)
 
     @answers(Watch)
     async def watch(self, request: Watch) -> WatchUpdate:

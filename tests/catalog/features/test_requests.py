@@ -106,7 +106,7 @@ from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreC
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.feed import Delta
-from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
+from catalog.watch.requests import Tables, TableSummary, Watch, WatchBatch, WatchMany, WatchUpdate
 from rumor.core.coordinates import ORIGIN
 from tests.catalog.standard import REQUESTS
 
@@ -133,6 +133,7 @@ EXAMPLES = [
         Lookup("web", False, "t", consistency=STALE, after=3, wait=5.0, near="n"),
         Reply(View(3, "web", ()), 3, 1.5),
     ),
+    (Tables(), (TableSummary("backends", "proxy", 2, ("site",)),)),
     (Watch("keys"), WatchUpdate(Delta.of_rows(KeyValue, 3, (KEY,)), inf, "e")),
     (
         WatchMany("id", added=((1, Watch("services", "service", "web", 3)),), cancelled=(2,)),

@@ -108,7 +108,7 @@ from catalog.store.command import Command
 from catalog.store.leases import RenewRow
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
-from catalog.watch.requests import Watch, WatchMany
+from catalog.watch.requests import Tables, Watch, WatchMany
 
 OPEN = "open"
 ID, OTHER = (f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12")
@@ -190,7 +190,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
     OPEN: [Info(), Peers(), Datacenters(), AddServer("s9"), Ready(), Bootstrap()],
     "": [
         Members(), Lookup("sv-a"), Lookup("sv-ab", max_age=60), Services(), Nodes(),
-        GossipServices(),
+        GossipServices(), Tables(),
         Nodes(after=1), GetNode("node-x"), Checks(), Keys(), Items(), Sessions(),
         Keys("ka/", separator="/"), GetSession(ID),
         Coordinates(), LocalServices(), LocalChecks(), ResolveToken(),

@@ -35,6 +35,7 @@ COMMANDS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "Inspect the cluster": {
         "queries": ("members", "info", "datacenters", "rtt"),
         "monitoring": ("top", "history"),
+        "tables": ("table",),
         "housekeeping": ("metrics",),
     },
     "Operate the cluster": {

@@ -6,15 +6,19 @@ import shutil
 import sys
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
 
 import catalog
 from catalog.limits import CONTROL
+from catalog.operator import Health, Info
+from catalog.watch.requests import Tables
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, say, say_coloured, table
 from catalog_agent.cli.parameters import Count, Stale, consistency
+from catalog_agent.cli.tables import summary
 from catalog_agent.exit_status import Failure
 from catalog_agent.features.history.requests import History, InstancesAt, Overview
 from catalog_agent.features.history.values import HistoryKind
@@ -73,12 +77,17 @@ async def history(
 async def top(*, once: bool = False, via: Anywhere = ANYWHERE) -> None:
     """Show the cluster, its services and its history, live.
 
+    For a registry with only your own features it shows the members and the tables.
+
     Args:
         once: Print it once, which is the default without a terminal.
 
     """
     async with via.connect(filtered=True) as client:
-        overview = await load_overview(client, Overview())
+        try:
+            overview = await load_overview(client, Overview())
+        except catalog.ProtocolError:  # an application's own registry does not know the request
+            overview = await _load_own_registry(client)
         if via.json or once or not sys.stdout.isatty():
             via.show(overview, *screen(overview))
             return
@@ -99,14 +108,71 @@ async def _follow(client: catalog.Catalog, overview: dict[str, Any]) -> None:
         await trio.sleep(PAUSE_SECONDS)
         try:
             with trio.fail_after(3 * WAIT_SECONDS):
-                overview = await load_overview(client, Overview(overview["version"], WAIT_SECONDS))
+                overview = await _load_next(client, overview)
             notice = ""
         except (catalog.CatalogError, trio.TooSlowError) as error:
             notice = f"OUTDATED: {str(error) or 'no agent answers'}"
 
 
+async def _load_next(client: catalog.Catalog, overview: dict[str, Any]) -> dict[str, Any]:
+    if "tables" not in overview:
+        return await load_overview(client, Overview(overview["version"], WAIT_SECONDS))
+    await trio.sleep(WAIT_SECONDS)
+    return await _load_own_registry(client)
+
+
+async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
+    """Return what each registry can tell, whichever features it has."""
+    info, health = await client.ask(Info()), None
+    with trio.move_on_after(WAIT_SECONDS), suppress(catalog.CatalogError):  # it needs a permission
+        health = await client.ask(Health(catalog.Consistency.STALE))
+    servers = health.servers if health else ()
+    return {
+        "datacenter": info.datacenter,
+        "time_ms": int(time.time() * 1000),
+        "leader": next((one.name for one in servers if one.leader), info.leader),
+        "knows_leader": health is not None or info.role is not None,
+        "failure_tolerance": health and max(0, health.failure_tolerance),
+        "members": to_json(await client.members()),
+        "servers": to_json(servers),
+        "tables": to_json(await client.ask(Tables())),
+    }
+
+
 def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     """Return the lines of `catalog top`; the longest tables are cut until they fit."""
+    if "tables" in overview:
+        raft, tables = _own_registry(overview)
+    else:
+        raft, tables = _standard_registry(overview)
+    height = min(rows_max, max(map(len, tables)))
+    while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
+        height -= 1
+    if (tolerance := overview["failure_tolerance"]) is not None:
+        raft += f", servers that may still fail: {tolerance}"
+    now = _local(overview["time_ms"], "%T")
+    lines = [f"{overview['datacenter']} at {now}: {raft}"]
+    for one in tables:
+        cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
+        lines += ["", *(one if len(one) <= height else cut)]
+    return lines
+
+
+def _own_registry(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
+    """Return the state of Raft and the tables for a registry without the agent's features."""
+    problems = {one["name"]: one["problem"] for one in overview["servers"]}
+    members = [one | {"problem": problems.get(one["name"])} for one in overview["members"]]
+    members.sort(key=lambda one: (one["health"] == "alive", one["role"] != "server"))
+    columns, listed = ("name", "address", "health", "role", "problem"), summary(overview["tables"])
+    raft = _leader(overview) if overview["knows_leader"] else "the leader is not known here"
+    return raft, [
+        table(("NODE", "ADDRESS", "HEALTH", "ROLE", "PROBLEM"), _cells(members, *columns)),
+        table([name.upper() for name in listed.header], listed.rows),
+    ]
+
+
+def _standard_registry(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
+    """Return the state of Raft, and the tables of problems, nodes, services and events."""
     servers = {one["name"]: one for one in overview["servers"]}
     nodes = [one | servers.get(one["name"], {}) for one in overview["nodes"]]
     nodes.sort(key=lambda one: (one["status"] == "passing", one["name"] not in servers))
@@ -123,19 +189,12 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
         ),
         table(("TIME", "ORIGIN", "EVENT"), (_event(one, "%T") for one in overview["events"])),
     ]
-    height = min(rows_max, max(map(len, tables)))
-    while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
-        height -= 1
-    leader = f"leader {overview['leader']}" if overview["leader"] else "NO LEADER"
-    raft = "no servers" if overview["serverless"] else f"{leader}, term {overview['term']}"
-    if (tolerance := overview["failure_tolerance"]) is not None:
-        raft += f", servers that may still fail: {tolerance}"
-    now = _local(overview["time_ms"], "%T")
-    lines = [f"{overview['datacenter']} at {now}: {raft}"]
-    for one in tables:
-        cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
-        lines += ["", *(one if len(one) <= height else cut)]
-    return lines
+    raft = f"{_leader(overview)}, term {overview['term']}"
+    return "no servers" if overview["serverless"] else raft, tables
+
+
+def _leader(overview: dict[str, Any]) -> str:
+    return f"leader {overview['leader']}" if overview["leader"] else "NO LEADER"
 
 
 def fitted(line: str, columns: int) -> str:

@@ -1,0 +1,171 @@
+"""`catalog table` and `catalog top`, for a registry whose classes the command does not have."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from uuid import uuid4
+
+import pytest
+import trio
+from attrs import evolve, frozen
+
+from catalog import AgentConfig, Command, Feature, Store, Table, open_node
+from catalog.extend import READ, Need
+from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
+from catalog_agent.cli import main
+from tests.catalog.features.acl.test_custom_features import DENY, ROOT
+
+LIMIT_SECONDS = 120
+
+
+@dataclass(frozen=True)
+class Model:
+    name: str
+    team: str
+    digest: bytes = b"\xff"
+    since: datetime = datetime(2026, 1, 2, tzinfo=UTC)
+    tags: frozenset[str] = frozenset({"b", "a"})
+
+
+MODELS = Table(
+    "models",
+    Model,
+    "name",
+    {"team": lambda row: row.team},
+    visible=lambda row: Need("serving", READ, row.team),
+)
+
+
+@frozen
+class Put(Command[None]):
+    model: Model
+
+    def apply(self, db: Store) -> None:
+        db[MODELS].put(self.model)
+
+
+@frozen
+class Remove(Command[None]):
+    name: str
+
+    def apply(self, db: Store) -> None:
+        db[MODELS].delete(self.name)
+
+
+SERVING = Feature("serving", [MODELS], [Put, Remove])
+
+
+@asynccontextmanager
+async def open_registry(*, protected=False):
+    config = AgentConfig.dev(name="n1", bind="127.0.0.1:0")
+    features = (ACL, SERVING) if protected else (SERVING,)
+    with trio.fail_after(LIMIT_SECONDS):
+        async with open_node(evolve(config, acl=DENY) if protected else config, *features) as node:
+            for model in (Model("ant", "red"), Model("bee\x1b[2J", "blue")):
+                await node.with_token(ROOT * protected).do(Put(model))
+            yield node
+
+
+@pytest.fixture
+def run(capsys):
+    async def run(node, *arguments):
+        status = await trio.to_thread.run_sync(main, [*arguments, "--agent", node.address])
+        return status, *capsys.readouterr()
+
+    return run
+
+
+async def test_tables_and_their_rows_are_listed(run):
+    """Bytes are shown in Base64, and no value can control the terminal."""
+    async with open_registry() as node:
+        _, tables, _ = await run(node, "table")
+        _, rows, _ = await run(node, "table", "models")
+        _, red, _ = await run(node, "table", "models", "--where", "team=red", "--json")
+
+    assert [line.split() for line in tables.splitlines()[1:]] == [
+        ["models", "serving", "2", "team"]
+    ]
+    assert [line.split()[0] for line in rows.splitlines()] == ["NAME", "ant", "bee?[2J"]
+    (row,) = json.loads(red)
+    assert (row["name"], row["digest"], sorted(row["tags"])) == ("ant", "/w==", ["a", "b"])
+    assert row["since"] == Model("", "").since.timestamp()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        (["modls"], "the servers have no table 'modls'"),
+        (["models", "--where", "size=1"], "has no index 'size'"),
+        (["models", "--where", "red"], "must be INDEX=VALUE"),
+        (["--watch"], "which table?"),
+    ],
+)
+async def test_a_mistake_is_explained(run, arguments, text):
+    """Nothing is printed as a result."""
+    async with open_registry() as node:
+        status, out, errors = await run(node, "table", *arguments)
+
+    assert status != 0
+    assert not out
+    assert text in errors
+
+
+async def test_top_shows_the_servers_and_the_tables(run):
+    """This registry has no services and no history."""
+    async with open_registry() as node:
+        status, out, _ = await run(node, "top")
+        _, as_json, _ = await run(node, "top", "--json")
+
+    assert status == 0
+    assert "leader n1" in out
+    assert ["models", "serving", "2", "team"] in [line.split() for line in out.splitlines()]
+    assert json.loads(as_json)["tables"][0]["rows"] == 2
+
+
+async def test_a_token_sees_and_counts_only_the_rows_that_it_may_read(run, monkeypatch):
+    """Without the permission for the feature, not even the name of the table is shown."""
+    rules = {"feature": {"serving": {"policy": "read"}, "serving/blue": {"policy": "deny"}}}
+    policy = Policy(str(uuid4()), "red", json.dumps(rules))
+    token = Token(str(uuid4()), str(uuid4()), policies=[policy.id])
+    async with open_registry(protected=True) as node:
+        for command in (SetPolicy(policy), SetToken(token)):
+            assert (await node.ask(ChangeAccess(command, acl_token=ROOT))).ok
+
+        assert "Permission denied" in (await run(node, "table", "models"))[2]
+        for command in ("table", "top"):
+            status, out, _ = await run(node, command)
+            assert (status, "models" in out) == (0, False)
+
+        monkeypatch.setenv("CATALOG_TOKEN", token.secret)
+        rows = json.loads((await run(node, "table", "models", "--json"))[1])
+        tables = json.loads((await run(node, "table", "--json"))[1])
+        assert [row["name"] for row in rows] == ["ant"]
+        assert [(one["name"], one["rows"]) for one in tables] == [("models", 1)]
+        assert "Permission denied" in (await run(node, "table", "acl-tokens"))[2]
+
+
+@pytest.mark.long
+async def test_a_watch_shows_the_rows_and_then_each_change():
+    """It ends after the number of changes that was asked for."""
+    async with open_registry() as node, trio.open_nursery() as nursery:
+        line = [sys.executable, "-m", "catalog_agent", "table", "models", "--changes", "3"]
+        line += ["--where", "team=red", "--agent", node.address]
+        process = await nursery.start(partial(trio.run_process, line, stdout=subprocess.PIPE))
+        out = await process.stdout.receive_some()
+        for command in (Put(Model("cat", "red")), Put(Model("cat", "red", b"")), Remove("ant")):
+            await node.do(command)
+        out += b"".join([part async for part in process.stdout])
+
+    _, first, *changes = (line.split() for line in out.decode().splitlines())
+    assert first[0] == "ant"
+    assert [one[1:3] for one in changes] == [
+        ["added", "name=cat"],
+        ["updated", "name=cat"],
+        ["removed", "name=ant"],
+    ]
