@@ -186,7 +186,12 @@ async def measure_side(
     loop = {"warm": options.seconds * WARM_UP, "secs": options.seconds, **side.order}
     async with open_cluster(side.program) as cluster:
         if name.startswith("read"):  # write all keys, so that each read returns a value
-            write = {"call": store.PUT, "size": len(store.VALUE), "warm": 0, "secs": 0}
+            write: dict[str, Any] = {
+                "call": store.PUT,
+                "size": len(store.VALUE),
+                "warm": 0,
+                "secs": 0,
+            }
             await cluster.measure("load", c=len(store.KEYS), **write)
         for callers in options.callers:
             progress.step(f"{side.program.name}: {name}, {callers_text(callers)}")

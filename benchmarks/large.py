@@ -183,7 +183,7 @@ def catch_up(cluster: agents.Cluster, node: agents.Node) -> None:
         headers, _ = cluster.fetch(node, f"{key}?stale")
         raft = cluster.ask(node, "agent/self")["Stats"].get("raft", {})
         is_own = headers["X-Consul-LastContact"] != "0" or raft.get("state") == "Leader"
-        return is_own and int(raft.get("applied_index") or 0) >= index
+        return bool(is_own) and int(raft.get("applied_index") or 0) >= index
 
     cluster.wait(f"{node.name} to catch up", has_applied)
 

@@ -69,7 +69,7 @@ async def ours(callers: int, seconds: int, *, client: bool) -> float:
     """Return the rows per second of a fresh cluster. Like dqlite's, it has no warm-up."""
     async with open_cluster(OURS) as cluster:
         load = {"c": callers, "size": VALUE_BYTES, "client": client, "warm": 0, "secs": seconds}
-        rate: float = (await cluster.measure("load", **load))["ops_s"]
+        rate: float = (await cluster.measure("load", "leader", **load))["ops_s"]
     return rate
 
 

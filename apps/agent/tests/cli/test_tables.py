@@ -138,8 +138,8 @@ async def test_a_token_sees_and_counts_only_the_rows_that_it_may_read(run, monke
             assert (await node.ask(ChangeAccess(command, acl_token=ROOT))).ok
 
         assert "Permission denied" in (await run(node, "table", "models"))[2]
-        for command in ("table", "top"):
-            status, out, _ = await run(node, command)
+        for name in ("table", "top"):
+            status, out, _ = await run(node, name)
             assert (status, "models" in out) == (0, False)
 
         monkeypatch.setenv("CATALOG_TOKEN", token.secret)
