@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from hashlib import sha256
 
+import pytest
 import trio
 
-from catalog import STANDARD, Service
+from catalog import STANDARD, Indeterminate, Service, Unavailable
+from catalog.cluster import backup_file
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import RegisterService
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.store.restore import ABANDONED_SECONDS, PENDING_RESTORE
+from catalog.store.restore import ABANDONED_SECONDS, PENDING_RESTORE, SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot_requests import OpenSnapshot, RestoreChunk
 from catalog.testing import open_cluster
 
@@ -57,3 +59,15 @@ async def test_an_abandoned_restore_leaves_nothing_behind(autojump_clock):
         assert all(server.db[PENDING_RESTORE].chunks for server in cluster.servers)
         await trio.sleep(3)
         assert not any(server.db[PENDING_RESTORE].chunks for server in cluster.servers)
+
+
+async def test_only_the_last_chunk_leaves_a_restore_in_doubt():
+    """If an earlier one gets no answer, the caller learns that nothing has changed."""
+
+    async def ask(_request):
+        raise Indeterminate("no answer")
+
+    with pytest.raises(Unavailable, match="nothing was restored"):
+        await backup_file.restore(ask, bytes(SNAPSHOT_CHUNK_BYTES + 1))
+    with pytest.raises(Indeterminate):
+        await backup_file.restore(ask, bytes(SNAPSHOT_CHUNK_BYTES))

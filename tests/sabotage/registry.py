@@ -456,6 +456,17 @@ def changed_row_expires(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ExpireRow, "apply", lambda it, db: db[db.tables[it.table]].delete(it.key))
 
 
+@broken(
+    Named(
+        "tests/catalog/cluster/test_expiry.py::test_a_pause_of_the_leader_does_not_count",
+        rows="tests.sabotage.registry",
+    )
+)
+def pause_counts(patch: pytest.MonkeyPatch) -> None:
+    """Rows expire while their leader is paused, and can take no renewals."""
+    patch.setattr("catalog.cluster.expiry.Expiry._now", lambda _: trio.current_time())
+
+
 ROWS: dict[str, Row] = {
     row.name: row
     for row in (*list(vars().values()), *vars(datacenters).values())

@@ -21,7 +21,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from catalog.cluster.requests import Info
-from catalog.errors import CatalogError, ProtocolError
+from catalog.errors import CatalogError, Indeterminate, ProtocolError, Unavailable
 from catalog.rpc.request import Ask
 from catalog.store.command import Refused
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
@@ -130,7 +130,15 @@ async def restore(ask: Ask, image: bytes) -> int:
         start = number * SNAPSHOT_CHUNK_BYTES
         chunk = image[start : start + SNAPSHOT_CHUNK_BYTES]
         last = checksum if number == count - 1 else b""
-        applied = await ask(RestoreChunk(name, number, chunk, last))
+        try:
+            applied = await ask(RestoreChunk(name, number, chunk, last))
+        except Indeterminate as error:
+            if last:
+                raise
+            raise Unavailable(
+                f"part {number + 1} of {count} of the backup was not acknowledged; nothing was "
+                f"restored: begin again"
+            ) from error
         if not applied.ok:
             raise Refused(applied)
     return applied.index

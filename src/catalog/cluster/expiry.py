@@ -9,8 +9,9 @@ from typing import Any, Final
 import trio
 
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog.errors import ProtocolError
 from catalog.rpc.request import answers
-from catalog.store.command import Command, Refusal
+from catalog.store.command import Applied, Command, Refusal
 from catalog.store.content import BaseTable
 from catalog.store.leases import LeaseClock, RenewRow
 from catalog.store.replica import Replica
@@ -97,8 +98,11 @@ class Expiry:
         return max(0.0, min(soonest - self._now(), TICK_SECONDS))
 
     async def _remove(self, table: BaseTable[Any, Any], command: Command[Any]) -> None:
-        """Propose removals. If a trigger fails for one row of a batch, the others still go."""
-        applied = await self._replica.propose(command)
+        """Propose removals. If a batch fails as a whole, its rows are removed one by one."""
+        try:
+            applied = await self._replica.propose(command)
+        except ProtocolError as error:  # the keys are too long for one entry
+            applied = Applied(0, Refusal.FAILED, str(error))
         if applied.refusal == Refusal.FAILED and isinstance(command, Batch):
             for one in command.commands:
                 await self._remove(table, one)

@@ -121,6 +121,17 @@ async def test_a_faulty_trigger_keeps_only_its_own_row(autojump_clock, caplog):
     assert 1 < caplog.text.count("cannot expire") < 8
 
 
+async def test_rows_expire_whose_keys_do_not_fit_in_one_entry(autojump_clock):
+    """A new leader gives them all the same deadline."""
+    async with open_cluster(FEATURE, servers=1, clients=0) as cluster:
+        for letter in "abc":
+            await cluster.nodes["s1"].do(Offer(Provider(letter * 400_000)))
+        await cluster.crash("s1")
+        node = await cluster.start("s1")
+        await trio.sleep(8)
+        assert not await node.read(Names())
+
+
 async def test_a_new_ttl_begins_when_all_servers_have_it(autojump_clock):
     """Until then the release can be taken back, and an old leader would take no renewal."""
 
