@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 import catalog
 import quorum
@@ -143,6 +143,23 @@ async def test_an_outage_says_truthfully_what_is_in_doubt(autojump_clock):
         with pytest.raises(Indeterminate, match="may have happened"):
             await leader.do(Add())
         with pytest.raises(NoLeader, match="nothing was written"):
+            await leader.do(Add())
+        cluster.heal()
+
+
+async def test_a_command_ends_at_a_leader_that_never_steps_down(autojump_clock):
+    """Raft's own timeout is the only one."""
+
+    def configure(config: AgentConfig) -> AgentConfig:
+        tuning = evolve(config.raft.tuning, check_quorum=False)
+        return evolve(config, raft=evolve(config.raft, tuning=tuning))
+
+    async with open_cluster(FEATURE, clients=0, configure=configure) as cluster:
+        leader = await cluster.leader()
+        await leader.do(Add())
+        cluster.partition(leader.name)
+
+        with trio.fail_after(30), pytest.raises(Indeterminate):
             await leader.do(Add())
         cluster.heal()
 

@@ -243,6 +243,7 @@ class ServerTask:
                 storage=setup.storage,
                 links=setup.links,
                 config=node.config.raft,
+                timeout=node.config.hold,
                 random=Random(node.random.getrandbits(64)),
             ) as raft:
                 server = RunningServer(node, raft, db, self._plan)

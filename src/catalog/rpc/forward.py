@@ -171,6 +171,8 @@ class ServerRoute:
             )
         seconds = self._hold + request.wait_seconds
         try:
+            if request.ENDS_IN_TIME:  # a cancel scope would take a tenth of a write's time
+                return await handler(request)
             with trio.move_on_after(seconds):
                 return await handler(request)
         except quorum.Stopped as error:

@@ -72,6 +72,8 @@ class Request(Generic[T_co]):
     REPEATABLE: ClassVar[bool] = True
     """True if the request can be sent again after a connection was lost: doing it twice has the
     same effect as doing it once."""
+    ENDS_IN_TIME: ClassVar[bool] = False
+    """True if the server's handler waits only for Raft, which has a timeout of its own."""
     FROM_SERVERS: ClassVar[bool] = False
     """True if, with TLS, the sender needs the certificate of a server."""
 

@@ -60,11 +60,19 @@ class StoreMachine(StateMachine):
         in_force = self._db.in_force
         return HEADER + (b"%d" % self.release if in_force and in_force.has_unknown_fields else b"")
 
-    def apply(self, entries: Entries) -> Sequence[bytes | WithoutResult]:
-        """Apply entries, and return their outcomes in the encoding in which sessions keep them."""
+    def apply(self, entries: Entries) -> Sequence[int | bytes | WithoutResult]:
+        """Apply entries, and return their outcomes in the encoding in which sessions keep them.
+
+        Most commands succeed and return nothing. Their outcome is just the index of their entry.
+        """
         outcomes = self._db.apply(entries)
         pairs = zip(self._db.last_commands, outcomes, strict=True)
-        return [Context().run(_encoded, *entry, outcome) for entry, outcome in pairs]
+        return [
+            outcome.index
+            if outcome.refusal is None and outcome.value is None and not outcome.parts
+            else Context().run(_encoded, *entry, outcome)
+            for entry, outcome in pairs
+        ]
 
     def snapshot(self) -> Iterator[bytes]:
         """See `ReplicatedStore.snapshot`."""

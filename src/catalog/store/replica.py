@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 import secrets
-from contextlib import suppress
 from math import inf
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -143,7 +142,12 @@ class Replica:
         store = self.store
         command = store.schema.decode(payload)
         try:
-            entry = await self._entry_of(command, payload)
+            try:
+                entry = store.entry_of(command, payload)
+            except TooNew:
+                await self.put_in_force()
+                await self.barrier()  # a new leader may not have applied the latest release yet
+                entry = store.entry_of(command, payload)
         except TooNew as error:
             if not self.server.is_leader:
                 raise NotLeader(self.server.leader) from None
@@ -157,15 +161,7 @@ class Replica:
             data = await self.server.propose(envelope + entry)
         finally:
             store.decoded.pop(entry, None)
-        return Packed(data, AppliedFormat(command))
-
-    async def _entry_of(self, command: Command[Any], payload: bytes) -> bytes:
-        """Return `ReplicatedStore.entry_of`, if need be after putting this release in force."""
-        with suppress(TooNew):
-            return self.store.entry_of(command, payload)
-        await self.put_in_force()
-        await self.barrier()  # a new leader may not have applied the latest release yet
-        return self.store.entry_of(command, payload)
+        return Applied(data) if isinstance(data, int) else Packed(data, AppliedFormat(command))
 
     async def put_in_force(self) -> None:
         """If this server leads, and all servers run its release, record that in the log."""

@@ -244,7 +244,7 @@ class ReplicatedStore(Store):
         """
         if self.in_force is None:
             raise TooNew("the cluster has not recorded its release yet; nothing was written")
-        if self.in_force.is_own and all(is_ours(type(one)) for one in parts_of(command)):
+        if self.in_force.is_own and all(map(is_ours, map(type, parts_of(command)))):
             return payload
         return dumps(command, CommandFormat({}, self.in_force), bytes_max=COMMAND_BYTES_MAX)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import repeat
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from attrs import define, field, frozen
 
@@ -227,6 +227,7 @@ class Write(Request[Applied]):
     """
 
     __match_args__ = ("command",)
+    ENDS_IN_TIME: ClassVar[bool] = True
 
     entry: Encoded = field(converter=_encoded)
     envelope: bytes = field(default=b"", kw_only=True, repr=False, validator=_check_envelope)

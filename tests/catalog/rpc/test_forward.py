@@ -23,7 +23,7 @@ from catalog.rpc.forward import (
 )
 from catalog.rpc.request import Consistency
 from catalog.store.command import Applied
-from catalog.store.snapshot_requests import ReadSnapshot
+from catalog.store.snapshot_requests import ReadSnapshot, RestoreChunk
 from catalog.store.write import Write
 
 WRITE = Write(PutKey("k", b"v"))
@@ -66,7 +66,7 @@ def local(replica, connections=None, bootstrapped=(), outage="no leader") -> Ser
     """The route of a server called b, whose leader may be a."""
     state = replica or "the servers have not found each other yet"
     if not isinstance(state, str):
-        handlers = dict.fromkeys((Write, Get, ReadSnapshot), replica.answer)
+        handlers = dict.fromkeys((Write, Get, ReadSnapshot, RestoreChunk), replica.answer)
         state = SimpleNamespace(handlers=handlers, outage=lambda: outage)
     return ServerRoute(
         connections,
@@ -147,14 +147,14 @@ async def test_a_no_forward_request_is_not_forwarded(autojump_clock):
 
 
 async def test_a_server_that_hangs_is_not_waited_for_for_ever(autojump_clock):
-    """A read then fails cleanly, and the outcome of a write is unknown."""
+    """A read then fails cleanly, and the outcome of a request to the leader is unknown."""
 
     class Hanging(Script):
         async def answer(self, request):
             await trio.sleep_forever()
 
     with pytest.raises(Indeterminate):
-        await local(Hanging()).ask(WRITE)
+        await local(Hanging()).ask(RestoreChunk("a", 0, b""))
     with pytest.raises(NoLeader):
         await local(Hanging()).ask(READ)
 
