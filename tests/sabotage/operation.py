@@ -9,7 +9,6 @@ from quorum.core.effects import Answer
 from quorum.core.extensions import identity, screening
 from quorum.core.messages import Members
 from quorum.core.state import State
-from quorum.objects.object_snapshot import ObjectSnapshots
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world import Faults
 
@@ -191,5 +190,6 @@ def every_round_remembered(patch):
     )
 )
 def snapshot_not_verified(patch):
-    """Lets a snapshot replace the log without reading it back."""
-    patch.setattr(ObjectSnapshots, "take", ObjectSnapshots.encode)
+    """Lets a snapshot replace the log without comparing its copy."""
+    for module in ("columns", "object_snapshot"):
+        patch.setattr(f"quorum.objects.{module}.differ", lambda *_: False)

@@ -23,8 +23,9 @@ from cattrs import ForbiddenExtraKeysError
 
 from catalog.errors import ProtocolError
 from catalog.rpc.converters import StrictConverter, is_ours, is_plain_class
-from catalog.rpc.unchecked import structure_hook
+from catalog.rpc.unchecked import from_columns, structure_hook
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.columns import Columns, Make
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.records import field_hints
@@ -86,6 +87,19 @@ def form_of(kind: Any, validate: bool = False) -> Form:  # noqa: FBT001, FBT002 
 def schema_of(kind: Any) -> Schema:
     """Return the schema of a type."""
     return Schema.of_type(kind, _converter(validate=False))
+
+
+@cache
+def columns_for(kind: Any, *, is_immutable: bool) -> Columns:
+    """Return the conversions of a type to and from columns, for values that were verified."""
+    converter = _converter(validate=False)
+    return _UncheckedColumns(kind, converter, verify=False, is_immutable=is_immutable)
+
+
+class _UncheckedColumns(Columns):
+    def maker(self, annotation: Any) -> Make:
+        is_unchecked = is_plain_class(annotation)
+        return partial(from_columns, annotation) if is_unchecked else super().maker(annotation)
 
 
 def unstructure(value: object, kind: Any = None) -> Any:

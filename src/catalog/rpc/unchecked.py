@@ -7,9 +7,11 @@ strict its validators are. So whatever reads or changes accepted values uses thi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy as copy_of
 from functools import cache
+from itertools import repeat
 from typing import Any, TypeVar, get_origin
 
 import attrs
@@ -48,6 +50,14 @@ def _evolve_other(original: T, changes: Mapping[str, object]) -> T:
     for name in changes.keys() & (field_names(original.__class__) or ()):
         _setter_of(changed)(name, changes[name])
     return changed
+
+
+def from_columns(kind: Any, columns: Sequence[list[Any]]) -> list[Any]:
+    """Return values of an attrs class, from one list for each of its fields."""
+    values = list(map(_new, repeat(kind, len(columns[0]))))
+    for name, column in zip(_names(kind) or (), columns, strict=True):
+        deque(map(object.__setattr__, values, repeat(name), column), maxlen=0)
+    return values
 
 
 def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any], Any]:

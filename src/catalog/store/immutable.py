@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping
+from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin
 
@@ -11,7 +12,7 @@ import attrs
 
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import is_model
-from quorum.objects.records import field_hints, filled, meaning_of
+from quorum.objects.records import field_hints, filled, is_frozen, meaning_of
 
 
 def check_immutable(row: Any, table: str) -> None:
@@ -27,6 +28,12 @@ def check_immutable(row: Any, table: str) -> None:
             f"type {getattr(kind, '__name__', kind)}: use tuple, frozenset and Mapping with the "
             f"types of their items, and frozen classes"
         )
+
+
+@cache
+def is_immutable(kind: Any) -> bool:
+    """Return true if nothing in a value of this type can be changed in place."""
+    return not any(_mutable_parts(kind, "", set()))
 
 
 def _mutable_parts(kind: Any, place: str, seen: set[Any]) -> Iterator[tuple[str, Any]]:
@@ -54,12 +61,8 @@ def _is_frozen(kind: Any) -> bool:
     """Return true for a frozen class with fields, and for a `NamedTuple`."""
     if not isinstance(kind, type):
         return False
-    if is_model(kind):
-        return bool(getattr(kind, "model_config", {}).get("frozen"))
-    if attrs.has(kind):
-        return attrs.inspect(kind).is_frozen
-    if dataclasses.is_dataclass(kind):
-        return bool(getattr(kind, "__dataclass_params__").frozen)  # noqa: B009 - it has no type
+    if is_model(kind) or attrs.has(kind) or dataclasses.is_dataclass(kind):
+        return is_frozen(kind)
     return issubclass(kind, tuple) and hasattr(kind, "_fields")
 
 

@@ -3,23 +3,26 @@
     HEADER · summary · for each table: its name, its head, its parts, an empty item · an empty item
 
 Each item is a CBOR value after its length in four bytes. So a snapshot is written and read in small
-steps, and is never in memory as a whole. Equal stores have equal snapshots, whatever the order of
-their writes. The logs of changes are left out: subscribers start again after a restore.
+steps, and is never in memory as a whole. Tables are in columns (`quorum.objects.columns`).
+Equal stores have equal snapshots, whatever the order of their writes. The logs of changes are left
+out: subscribers start again after a restore.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import Any, Final, Generic, Literal, TypeVar
 
 from attrs import evolve, field, frozen
 
 from catalog.errors import ProtocolError
-from catalog.rpc.codec import PLAIN, dumps, loads, unstructure
+from catalog.rpc.codec import PLAIN, Format, columns_for, dumps, loads, unstructure
 from catalog.store.content import Content, Contents, Store
+from catalog.store.immutable import is_immutable
 from catalog.store.versions import describe, higher, in_force_of
 from quorum.errors import MachineTooOld
+from quorum.objects.columns import column_of, plain_of
 from quorum.objects.pydantic_models import values_only
 from quorum.objects.schema_in_force import SchemaInForce, stored_key
 from quorum.objects.translation import Untranslatable
@@ -60,6 +63,30 @@ class Image:
     contents: Contents
 
 
+class _InColumns(Format):
+    """The format of a head or a part of a table."""
+
+    name = "part of a table"
+
+    def __init__(self, kind: Any) -> None:
+        self._columns = columns_for(kind, is_immutable=is_immutable(kind))
+
+    def unstructure(self, value: Any) -> Any:
+        return self._columns.pack(value)
+
+    def structure(self, plain: Any, *, validate: bool) -> Any:  # noqa: ARG002 - it was accepted
+        return self._columns.unpack(plain)
+
+
+class _AsRows(Format):
+    """Reads any head or part as lists and dicts."""
+
+    name = _InColumns.name
+
+    def structure(self, plain: Any, *, validate: bool) -> Any:  # noqa: ARG002 - it was accepted
+        return plain_of(plain)
+
+
 def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
     """Return the types of the items of these tables, by the keys of their schemas.
 
@@ -88,29 +115,36 @@ def snapshot_chunks(
 ) -> Iterator[bytes]:
     """Return a snapshot in chunks, which are encoded when they are read, in any thread.
 
-    With `compared` it is for comparisons only, and does not depend on the order of fields.
+    With `compared` it is for comparisons only. It then has rows, which all releases write alike,
+    and does not depend on the order of fields.
     """
     changed = sorted((one for one in contents if one.index), key=lambda one: one.table.name)
     taken = [(one, one.index, *(one.compared() if compared else one.snapshot())) for one in changed]
 
-    def item(value: object, kind: Any, key: str = "") -> bytes:
-        with values_only() if compared else nullcontext():
-            plain = None if value is None else unstructure(value, kind)
-        if in_force is not None and key in in_force and not in_force.is_own:
+    def item(value: object, kind: Any) -> bytes:
+        data = dumps(value, kind, bytes_max=ITEM_BYTES_MAX, canonical=compared)
+        return len(data).to_bytes(LENGTH_BYTES, "big") + data
+
+    def stored(value: object, kind: Any, key: str) -> bytes:
+        recorded = in_force if in_force is not None and in_force.changes(key) else None
+        if compared:
+            with values_only():
+                plain = None if value is None else unstructure(value, kind)
+            return item(recorded.project(key, plain) if recorded else plain, PLAIN)
+        if recorded is not None:
             # A value that the recorded schema lacks is kept; only this release can read it.
             with suppress(Untranslatable):
-                plain = in_force.project(key, plain) if compared else in_force.write(key, plain)
-        data = dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX, canonical=compared)
-        return len(data).to_bytes(LENGTH_BYTES, "big") + data
+                return item(column_of(recorded.write(key, unstructure(value, kind))), PLAIN)
+        return item(value, _InColumns(kind))
 
     def chunks() -> Iterator[bytes]:
         yield HEADER + item(evolve(summary, schemas=b"") if compared else summary, Summary)
         for content, index, head, parts in taken:
             head_key, part_key = _keys_of(content)
             yield item((content.table.name, index), tuple[str, int])
-            yield item(head, content.head_type, head_key)
+            yield stored(head, content.head_type, head_key)
             for part in parts:
-                yield item(part, content.part_type, part_key)
+                yield stored(part, content.part_type, part_key)
             yield END
         yield END
 
@@ -221,21 +255,21 @@ def _reader(db: Store, summary: Summary, *, is_backup: bool) -> Callable[[bytes,
         raise UnsupportedSnapshot(str(error)) from None
     except Exception as error:
         raise ProtocolError("the schemas in the snapshot are damaged") from error
-    steps = [one for one in (written, cluster) if one is not None and not one.is_own]
 
     def read(item: bytes, kind: Any, key: str) -> Any:
-        if steps:
-            plain = _value(item, PLAIN)
-            try:
-                for step in steps:
-                    plain = step.read(key, plain)
-            except Untranslatable as error:
-                raise UnsupportedSnapshot(
-                    f"the snapshot has {error} in the table {key[1:]!r}, which needs a newer "
-                    f"release on this server and all others; nothing was restored"
-                ) from None
-            item = dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX)
-        return _value(item, kind)
+        steps = [one for one in (written, cluster) if one is not None and one.changes(key)]
+        if not steps:
+            return _value(item, _InColumns(kind))
+        plain = _value(item, _AsRows())
+        try:
+            for step in steps:
+                plain = step.read(key, plain)
+        except Untranslatable as error:
+            raise UnsupportedSnapshot(
+                f"the snapshot has {error} in the table {key[1:]!r}, which needs a newer "
+                f"release on this server and all others; nothing was restored"
+            ) from None
+        return _value(dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX), kind)
 
     return read
 
@@ -250,7 +284,7 @@ def parts_by_table(snapshot: bytes) -> dict[str, list[Any]]:
             parts = found[_value(item, tuple[str, int])[0]] = []
             yield  # the head
             while item := (yield):
-                parts.append(_value(item, Any))
+                parts.append(_value(item, _AsRows()))
         return found
 
     reader = ItemReader(read())

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from functools import cache, cached_property
-from itertools import chain
+from itertools import chain, islice, repeat
 from operator import methodcaller
 from types import MappingProxyType
 from typing import Any, Final
@@ -23,6 +23,9 @@ SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 
 DEPTH_MAX: Final = 200
 """Levels of nesting in a state or a result. More come too close to Python's recursion limit."""
+
+BLOCK: Final = 2048
+"""The values in one loop that runs in C. No other thread runs meanwhile."""
 
 LOCAL: Final = "quorum.local"
 """The key in the metadata of an attrs field that stays in its process, and counts as no field."""
@@ -99,6 +102,45 @@ def _parts(value: Any) -> Collection[Any]:
     if isinstance(value, Mapping):
         return value.items()
     return value if isinstance(value, (*_SEQUENCES, set, frozenset)) else ()
+
+
+def columns_of(kind: type, values: list[Any]) -> list[Iterator[Any]]:
+    """Return the parts of values of one class: each field, or the lengths and all the items."""
+    if (names := field_names(kind)) is not None:
+        return [map(getattr, values, repeat(name), repeat(_LOST)) for name in names]
+    if not issubclass(kind, (dict, *_SEQUENCES)):
+        return []
+    columns: list[Iterator[Any]] = [map(len, values), chain.from_iterable(values)]
+    if issubclass(kind, dict):
+        columns.append(chain.from_iterable(map(kind.values, values)))
+    return columns
+
+
+def blocks(values: Iterator[Any]) -> Iterator[list[Any]]:
+    """Yield the values in lists of at most `BLOCK`."""
+    while block := list(islice(values, BLOCK)):
+        yield block
+
+
+def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
+    """Return whether any pair has a `difference`. This is faster, because it compares columns."""
+    kinds = list(map(type, values))
+    if kinds == list(map(type, copies)):
+        if SCALARS.issuperset(kinds) and values == copies:
+            return False
+        if depth_max > 1 and len(set(kinds)) == 1 and are_only_parts(kinds[0], values):
+            columns = zip(columns_of(kinds[0], values), columns_of(kinds[0], copies), strict=True)
+            pairs = chain.from_iterable(zip(*map(blocks, pair), strict=True) for pair in columns)
+            return any(differ(*pair, depth_max - 1) for pair in pairs)
+    return any(map(difference, values, copies, repeat(depth_max)))
+
+
+def are_only_parts(kind: type, values: list[Any]) -> bool:
+    """Return whether these values of one class have nothing but their `columns_of`."""
+    if (names := field_names(kind)) is None or is_model(kind):
+        return kind in (list, tuple, dict)
+    attributes = chain.from_iterable(map(vars, values)) if hasattr(values[0], "__dict__") else ()
+    return set(names).issuperset(attributes)
 
 
 def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:

@@ -1,28 +1,39 @@
-"""Snapshots of replicated objects. Each is read back and compared before it replaces the log."""
+"""Snapshots of replicated objects. Each is verified before it replaces the log.
+
+A snapshot is a map in CBOR with a schema and the object's column (see `quorum.objects.columns`).
+The places of shared objects follow it, if there are any.
+"""
 
 from __future__ import annotations
 
-import io
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final, get_args, get_type_hints
 
 import cbor2
 
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.columns import Column, Columns, column_of, plain_of
 from quorum.objects.conversion import Form
-from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
+from quorum.objects.interruptible import Interruptible, dumps
+from quorum.objects.object_graph import DEPTH_MAX, differ, difference, field_names
 from quorum.objects.pydantic_models import is_model, model_types, values_only
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
 from quorum.objects.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
-from quorum.objects.shared_objects import name_of, share, shared_places
+from quorum.objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
 from quorum.objects.translation import Untranslatable
 
-_SCHEMA_KEY: Final = ""
-"""The key of the schema in force among the fields of a snapshot. No field has this name."""
+_LEVELS_MAX: Final = 4 * DEPTH_MAX
+"""Levels of CBOR: those of a column that was read back alone, and of the columns around it."""
 
-_WRITER_KEY: Final = "?"
+_STATE_KEY: Final = "state"
+
+_SCHEMA_KEY: Final = "schema"
+"""The key of the schema in force."""
+
+_WRITER_KEY: Final = "writer"
 """The key of the writer's own schema, which stands in while the cluster has recorded none."""
 
 
@@ -41,7 +52,7 @@ class ObjectSnapshots:
                 place = f"its field `{name}`: "
                 self._fields[name] = Form(filled(hint, held))
             place = ""
-            self._form = Form(annotation)
+            self._form, self._columns = Form(annotation), Columns(annotation)
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
             """The schemas of this release: that of the state, and those of the commands."""
             self.take(state, None)
@@ -50,27 +61,25 @@ class ObjectSnapshots:
                 f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
             ) from None
 
-    def encode(self, state: object, schema: SchemaInForce | None, *, strict: bool = False) -> bytes:
-        """Return the object's fields by name and the schema in force, without verifying them.
+    def translated(self, state: object, schema: SchemaInForce | None, *, strict: bool) -> Column:
+        """Return the object as a single row, in the schema in force.
 
         If the state does not fit that schema, `strict` raises `Untranslatable`. Otherwise it is
         written in full, which only this release can read.
         """
         plain = self._form.plain(state)
-        if schema is None:
-            return _dumps({**plain, _WRITER_KEY: encode_schemas({STATE: self.schemas[STATE]})})
         try:
-            plain = schema.write(STATE, plain)
+            return column_of(plain if schema is None else schema.write(STATE, plain))
         except Untranslatable:
             if strict:
                 raise
-        return _dumps({**plain, _SCHEMA_KEY: schema.data})
+        return column_of(plain)
 
     def encode_shared(self, state: object, schema: SchemaInForce | None) -> bytes:
         """Return only the fields that the schema in force has, whatever values the others have."""
         with values_only():
             plain = self._form.plain(state)
-        return _dumps(plain if schema is None else schema.project(STATE, plain))
+        return dumps(plain if schema is None else schema.project(STATE, plain))
 
     def read(self, chunks: Iterator[bytes]) -> tuple[Any, SchemaInForce | None]:
         """Return the object in a snapshot and the schema in force, or raise `MachineTooOld`."""
@@ -87,26 +96,42 @@ class ObjectSnapshots:
                 f"fields their old names and types back, and new ones a default"
             ) from error
 
+    def _encode(
+        self, column: Column, schema: SchemaInForce | None, shared: list[list[Place]]
+    ) -> bytes:
+        if schema is None:
+            head = {_WRITER_KEY: encode_schemas({STATE: self.schemas[STATE]})}
+        else:
+            head = {_SCHEMA_KEY: schema.data}
+        return dumps({**head, _STATE_KEY: column}) + (dumps(shared) if shared else b"")
+
     def _decode(self, data: bytes) -> tuple[Any, SchemaInForce | None]:
-        """Read the object's fields, and after them the places of its shared objects, if any."""
-        with _Interruptible(data) as source:
-            plain, schema = cbor2.load(source), None
-            if _SCHEMA_KEY in plain:
-                schema = SchemaInForce(plain.pop(_SCHEMA_KEY), self.schemas)
+        with Interruptible(data) as source:
+            found, schema = cbor2.load(source, max_depth=_LEVELS_MAX), None
+            if _SCHEMA_KEY in found:
+                written = schema = SchemaInForce(found[_SCHEMA_KEY], self.schemas)
                 schema.check()
-                plain = schema.read(STATE, plain)
-            elif _WRITER_KEY in plain:
-                plain = SchemaInForce(plain.pop(_WRITER_KEY), self.schemas).read(STATE, plain)
-            state = self._form.typed(plain)
+            else:
+                written = SchemaInForce(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
+            if written.changes(STATE):
+                state = self._form.typed(written.read(STATE, plain_of(found[_STATE_KEY])))
+            else:
+                state = self._columns.unpack(found[_STATE_KEY])
             if source.tell() < len(data):
                 share(state, cbor2.load(source))
         return state, schema
 
     def take(self, state: object, schema: SchemaInForce | None, *, strict: bool = False) -> bytes:
-        """Return a snapshot that was read back and compared, or raise `ValueError`."""
-        shared = shared_places(state)
+        """Return a snapshot that restores exactly this object, or raise `ValueError`."""
+        shared = shared_places(state) if may_have_shared(state) else []
+        if schema is None or not schema.changes(STATE):
+            with suppress(Exception):  # a single row may still work, or else names the field
+                data = self._encode(self._columns.pack(state), schema, shared)
+                if shared:
+                    _compare(state, self._decode(data)[0], shared)
+                return data
         try:
-            data = self.encode(state, schema, strict=strict) + (_dumps(shared) if shared else b"")
+            data = self._encode(self.translated(state, schema, strict=strict), schema, shared)
             copy, _ = self._decode(data)
         except Untranslatable as error:
             raise ValueError(
@@ -116,16 +141,7 @@ class ObjectSnapshots:
         except Exception as error:
             place = self._failing_field(state)
             raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
-        if found := difference(state, copy, DEPTH_MAX):
-            raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
-        if shared and (kept := shared_places(copy)) != shared:
-            one, other, *_ = next(
-                each for each in shared + kept if (each in kept) != (each in shared)
-            )
-            raise ValueError(
-                f"`{name_of(state, one)}` and `{name_of(state, other)}` would not be restored as "
-                f"one object: store it in one place, and its key in the other"
-            )
+        _compare(state, copy, shared)
         return data
 
     def _failing_field(self, state: object) -> str:
@@ -137,20 +153,21 @@ class ObjectSnapshots:
         return "it"
 
 
-class _Interruptible(io.BytesIO):
-    """A buffer that is used through Python code, so that other threads run while `cbor2` works."""
-
-    def read(self, size: int | None = -1, /) -> bytes:
-        return super().read(size)
-
-    def write(self, data: Any, /) -> int:
-        return super().write(data)
+def plain_fields(snapshot: bytes) -> Any:
+    """Return the fields in a snapshot as the types of CBOR, without knowing their class."""
+    return plain_of(cbor2.loads(snapshot)[_STATE_KEY])
 
 
-def _dumps(plain: object) -> bytes:
-    with _Interruptible() as sink:
-        cbor2.dump(plain, sink)
-        return sink.getvalue()
+def _compare(state: object, copy: object, shared: list[list[Place]]) -> None:
+    """Raise `ValueError` unless the copy has the same values, and the same shared objects."""
+    if differ([state], [copy], DEPTH_MAX) and (found := difference(state, copy, DEPTH_MAX)):
+        raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
+    if shared and (kept := shared_places(copy)) != shared:
+        one, other, *_ = next(each for each in shared + kept if (each in kept) != (each in shared))
+        raise ValueError(
+            f"`{name_of(state, one)}` and `{name_of(state, other)}` would not be restored as "
+            f"one object: store it in one place, and its key in the other"
+        )
 
 
 def field_types(state: Any) -> dict[str, Any]:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, NewType, TypeVar, get_args, get_origin, get_type_hints
+from types import MemberDescriptorType
+from typing import Any, Final, NewType, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
 import cbor2
 
-from quorum.objects.object_graph import LOCAL, local_fields
+from quorum.objects.object_graph import LOCAL, field_names, local_fields
 from quorum.objects.pydantic_models import (
     checked_type,
     is_json_value,
@@ -19,6 +21,8 @@ from quorum.objects.pydantic_models import (
     model_types,
 )
 from quorum.objects.tuples import UntypedTuple
+
+_INIT_HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__")
 
 
 def field_hints(kind: Any) -> dict[str, Any]:
@@ -52,6 +56,40 @@ def has_factory(kind: Any, name: str) -> bool:
         return type(attrs.fields_dict(kind)[name].default) is attrs.Factory
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
     return any(each.name == name and callable(each.default_factory) for each in fields)
+
+
+def only_stores_fields(kind: Any) -> bool:
+    """Return True if making a record runs none of the application's code, and sets each field."""
+    fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+    if any(getattr(one, hook, None) for one in fields for hook in ("converter", "validator")):
+        return False
+    if any(hasattr(kind, hook) for hook in _INIT_HOOKS) or kind.__new__ is not object.__new__:
+        return False
+    attributes = (inspect.getattr_static(kind, one.name, None) for one in fields)
+    descriptors = {type(one) for one in attributes if hasattr(type(one), "__get__")}
+    return (
+        type(kind).__call__ is type.__call__
+        and descriptors <= {MemberDescriptorType}
+        and _is_generated(kind.__init__)
+        and (kind.__setattr__ is object.__setattr__ or is_frozen(kind))
+        and len(inspect.signature(kind).parameters) == len(field_names(kind) or ())
+        and all(one.init for one in fields)
+    )
+
+
+def _is_generated(method: Any) -> bool:
+    """Return whether `dataclasses` or attrs has written a method, which then has no file."""
+    return inspect.isfunction(method) and inspect.getfile(method).startswith(("<string>", "<attrs"))
+
+
+def is_frozen(kind: Any) -> bool:
+    """Return whether the fields of an attrs class, a dataclass or a model cannot be assigned."""
+    if is_model(kind):
+        return bool(kind.model_config.get("frozen"))
+    if attrs.has(kind):
+        decorated = next(base for base in kind.__mro__ if "__attrs_attrs__" in vars(base))
+        return attrs.inspect(decorated).is_frozen
+    return bool(kind.__dataclass_params__.frozen)
 
 
 def _attrs_default(field: Any) -> Callable[[], Any] | None:

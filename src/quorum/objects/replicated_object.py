@@ -253,7 +253,7 @@ class Replicated(StateMachine, Generic[S]):
             if method := getattr(record, "_after_recovery", None):
                 Context().run(method, Moment(index, stamp / 1000, self.in_force))
         try:
-            self._snapshots.encode(self.state, self.schema, strict=True)
+            self._snapshots.translated(self.state, self.schema, strict=True)
         except Untranslatable:
             self.schema = None
 

@@ -98,7 +98,7 @@ class SchemaInForce:
         self.is_own = data == encode_schemas(own)
         """True if this release has the same schemas, so that nothing needs a translation."""
         recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
-        self.recorded = recorded
+        self.recorded, self._own = recorded, own
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key]) for key in shared}
         self._readers = {key: Translator(recorded[key], own[key]) for key in shared}
@@ -153,6 +153,10 @@ class SchemaInForce:
 
     def _places(self, key: str, kind: str) -> set[str]:
         return {each.place for each in self._writers[key].differences() if each.kind == kind}
+
+    def changes(self, key: str) -> bool:
+        """Return whether this release has another schema for these values than the recorded one."""
+        return key in self and self.recorded[key].encoded != self._own[key].encoded
 
     def write(self, key: str, plain: Any) -> Any:
         """Translate a value of this release for the cluster, or raise `Untranslatable`."""

@@ -7,16 +7,15 @@ decoding all of them get the copy at the first one. An object that contains itse
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import chain
 from typing import Any, Final, TypeAlias
 
-import attrs
-
 from quorum.objects.custom_types import CUSTOM_TYPES
-from quorum.objects.object_graph import SCALARS, field_names
-from quorum.objects.pydantic_models import is_model
+from quorum.objects.object_graph import SCALARS, blocks, columns_of, field_names
+from quorum.objects.records import is_frozen
 
 Place: TypeAlias = Sequence[str | int]
 """The steps from a root to a value: names of fields, keys that are text, or else positions."""
@@ -48,6 +47,25 @@ def shared_places(root: object) -> list[list[Place]]:
             if part.__class__ not in SCALARS:
                 waiting.append((part, (*place, step)))
     return list(shared.values())
+
+
+def may_have_shared(root: object) -> bool:
+    """Return False only if `shared_places` finds none. This is faster, because it reads columns."""
+    seen: set[int] = set()
+    waiting: list[Iterator[list[Any]]] = [blocks(iter((root,)))]
+    while waiting:
+        if (block := next(waiting[-1], None)) is None:
+            waiting.pop()
+            continue
+        for kind in (kinds := set(map(type, block))) - SCALARS:
+            values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
+            if _has_identity(kind):
+                expected = len(seen) + len(values)
+                seen.update(map(id, values))
+                if len(seen) < expected:
+                    return True
+            waiting.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
+    return False
 
 
 def share(root: object, shared: Iterable[Sequence[Place]]) -> None:
@@ -83,14 +101,7 @@ def _has_identity(kind: Any) -> bool:
         return kind.__hash__ in (None, object.__hash__)
     if field_names(kind) is None:
         return issubclass(kind, _CONTAINERS)
-    if is_model(kind):
-        is_frozen = kind.model_config.get("frozen", False)
-    elif attrs.has(kind):
-        decorated = next(base for base in kind.__mro__ if "__attrs_attrs__" in vars(base))
-        is_frozen = attrs.inspect(decorated).is_frozen
-    else:
-        is_frozen = kind.__dataclass_params__.frozen
-    return not is_frozen or kind.__eq__ is object.__eq__
+    return not is_frozen(kind) or kind.__eq__ is object.__eq__
 
 
 def _parts(value: Any) -> Iterable[tuple[str | int, Any]]:

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import cbor2
+
 from quorum.core.messages import Entries
 from quorum.errors import MachineFailed
 from quorum.machine.state_machine import (
@@ -16,6 +18,7 @@ from quorum.machine.state_machine import (
     snapshot_bytes,
     switch_version,
 )
+from quorum.objects.object_snapshot import plain_fields
 from quorum.objects.replicated_object import Replicated, with_sessions
 from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.objects.translation import Translator
@@ -190,11 +193,17 @@ def _are_alike(
 ) -> bool:
     """Return whether both states survive the other release, and are equal for the old one."""
     version, ours = before.version, snapshot_bytes(before)
-    if _object_of(after) and state_bytes(after) != state_bytes(before):
+    if _object_of(after) and _fields(after) != _fields(before):
         return False
     snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
     expected = state_bytes(_restored(old, version, ours))
     return all(state_bytes(_restored(old, version, each)) == expected for each in snapshots)
+
+
+def _fields(machine: StateMachine) -> bytes:
+    """Return the state of an object, whether its release writes columns or translates a row."""
+    data = state_bytes(machine)
+    return data if isinstance(machine, OnDisk) else cbor2.dumps(plain_fields(data))
 
 
 def _restored(make: Callable[[], Any], version: int, snapshot: bytes) -> StateMachine:

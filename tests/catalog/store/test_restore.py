@@ -240,18 +240,12 @@ def test_a_damaged_snapshot_is_refused(new):
 
 
 def test_a_restored_state_shares_equal_values(old, new):
-    """It shares them with the state that it replaces, and among its instances."""
+    """It has one copy of the tags, metadata and checks that its instances have in common."""
     api = Service("api", tags=("v1",), meta={"a": "b"}, checks=(TtlCheck(9.0),))
     write(old, *(RegisterService("n1", evolve(api, id=name)) for name in "xy"))
-    before, snapshot = old.lookup("api", healthy=False).instances[0], old.to_bytes()
 
-    old.restore(snapshot)
-    for registry in (old, new):
-        write(registry, *chunks_of(snapshot))
+    write(new, *chunks_of(old.to_bytes()))
 
-    after = old.lookup("api", healthy=False).instances[0]
-    assert before.service is after.service
-    assert before.checks is after.checks
     x, y = (one.service for one in new.lookup("api", healthy=False).instances)
     assert all(getattr(x, name) is getattr(y, name) for name in ("tags", "meta", "checks"))
 

@@ -35,9 +35,10 @@ UNPACKED_BYTES_MAX: Final = 1024 * 1024 * 1024
 def count_rows(saved: Saved) -> dict[str, int]:
     """Return the numbers of nodes, instances, keys and tokens; may raise `ProtocolError`."""
     parts = defaultdict(list, parts_by_table(saved.image))
+    nodes = [node for part in parts["services"] for node in part]
     return {
-        "nodes": len(parts["services"]),
-        "instances": sum(len(node["instances"]) for node in parts["services"]),
+        "nodes": len(nodes),
+        "instances": sum(len(node["instances"]) for node in nodes),
         "keys": sum(map(len, parts["keys"])),
         "tokens": sum(map(len, parts["acl-tokens"])),
     }

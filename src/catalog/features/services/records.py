@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from attrs import Factory, define, field, frozen
 
@@ -126,6 +126,13 @@ class NodeRow:
             for one in view.instances
         )
         return cls(evolve_unchecked(view, instances=()), index, tuple(rows))
+
+    def joined_instances(self) -> Iterator[Instance]:
+        """Yield the instances with the data of their node."""
+        node, health, node_checks = self.view.node, self.view.health, self.view.checks
+        for row in self.instances:
+            indexes = row.create_index, row.modify_index
+            yield Instance(node, row.service, health, row.checks, *indexes, node_checks)
 
 
 @frozen

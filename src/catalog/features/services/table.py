@@ -26,7 +26,6 @@ from catalog.features.services.records import (
     own_checks,
     with_check,
 )
-from catalog.features.services.sharing import Sharing
 from catalog.features.services.spellings import Spellings
 from catalog.features.services.values import (
     CheckState,
@@ -46,6 +45,8 @@ from catalog.store.topics import ALL, Group, Topic
 if TYPE_CHECKING:
     from catalog.store.content import Store
 
+ROWS_PER_PART: Final = 1000
+"""A part of a snapshot ends with the node that brings it to so many nodes and instances."""
 BY_SERVICE: Final = "service"
 """The index of instances by the name of their service."""
 BY_NODE: Final = "node"
@@ -65,7 +66,7 @@ class ServiceTable(Content[Instance]):
     """Nodes with their services and checks, and the instances of each service."""
 
     head_type = ServicesHead
-    part_type = NodeRow
+    part_type = tuple[NodeRow, ...]
 
     def __init__(self, db: Store, table: BaseTable[Instance, Any]) -> None:
         super().__init__(db, table)
@@ -84,7 +85,6 @@ class ServiceTable(Content[Instance]):
         """Results of `view`, until the service changes."""
         self._tags: dict[str, dict[str, tuple[str, ...]]] = {}
         """The tags of each service by the spellings of its name, until it changes."""
-        self._sharing: Sharing | None = None
 
     # Reads.
 
@@ -319,8 +319,17 @@ class ServiceTable(Content[Instance]):
             return ()  # without changes, the length of the log does not matter
         return self._changes.since(value.lower(), after) if index == BY_SERVICE else None
 
-    def snapshot(self) -> tuple[ServicesHead, Iterable[NodeRow]]:
-        """Return one part for each node."""
+    def snapshot(self) -> tuple[ServicesHead, Iterable[tuple[NodeRow, ...]]]:
+        """See `Content.snapshot`."""
+        head, rows = self._rows()
+        return head, _in_parts(rows)
+
+    def compared(self) -> tuple[ServicesHead, Iterable[tuple[NodeRow, ...]]]:
+        """Return one node at a time, because no other thread runs while rows are encoded."""
+        head, rows = self._rows()
+        return head, zip(rows)
+
+    def _rows(self) -> tuple[ServicesHead, Iterator[NodeRow]]:
         head = ServicesHead(
             tuple(sorted(self._service_indexes.by_name.items())),
             self._service_indexes.extinction,
@@ -341,22 +350,19 @@ class ServiceTable(Content[Instance]):
         self._service_indexes = Indexes(head.service_extinction, by_name)
         self._node_indexes = Indexes(head.node_extinction)
         self._summary_indexes.update(head.summary_indexes)
-        self._sharing = Sharing(self.db[self.table].records)
 
-    def restore_part(self, part: NodeRow) -> None:
+    def restore_part(self, part: tuple[NodeRow, ...]) -> None:
         """See `Content.restore_part`."""
-        assert self._sharing is not None, "the head comes first"
-        view = part.view
-        self._replace(view.node.name, None, view)
-        name, indexes = view.node.name.lower(), self._node_indexes.by_name
-        indexes[name] = max(part.index, indexes.get(name, 0))
-        for row in part.instances:
-            instance = self._sharing.instance(view, row)
-            self._replace_instance(instance.key, None, instance)
+        for row in part:
+            self._replace(row.view.node.name, None, row.view)
+            name, indexes = row.view.node.name.lower(), self._node_indexes.by_name
+            indexes[name] = max(row.index, indexes.get(name, 0))
+            for instance in row.joined_instances():
+                self._replace_instance(instance.key, None, instance)
 
     def restore_end(self, applied: int) -> None:
         """See `Content.restore_end`."""
-        self._changes.floor, self._sharing = applied, None
+        self._changes.floor = applied
 
     def rebase(self, _previous: Self, _shift_ms: int) -> Self:
         """See `Content.rebase`."""
@@ -370,6 +376,17 @@ class ServiceTable(Content[Instance]):
                 new = record.instances[service_id] = rebased(old, index)
                 self._by_name[new.service.name.lower()][new.key] = new
         return self
+
+
+def _in_parts(rows: Iterable[NodeRow]) -> Iterator[tuple[NodeRow, ...]]:
+    part, size = [], 0
+    for row in rows:
+        part.append(row)
+        if (size := size + 1 + len(row.instances)) >= ROWS_PER_PART:
+            yield tuple(part)
+            part, size = [], 0
+    if part:
+        yield tuple(part)
 
 
 def _watch_needs(index: str, value: str) -> tuple[Need, ...]:

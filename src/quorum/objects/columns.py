@@ -1,0 +1,357 @@
+"""Saves and loads many values as columns, for replicated objects and for the tables of `catalog`.
+
+A column has one field of many records, or the items of many containers. So a value costs a few
+steps of loops that run in C, and no call of a Python function. A column is one of these lists:
+
+    ["rows", plain values]                    any values, each converted by its `Form`
+    ["repeated", scalars, u16 numbers]        each distinct scalar once; no numbers if there is one
+    ["encoded", column of bytes]              immutable values, each in CBOR
+    ["records", {name: column}]
+    ["tuples", [column, ...]]                 tuples of a fixed length
+    ["lists", lengths, blocks of items]       a block is a column of at most `BLOCK` values
+    ["dicts", lengths, blocks of keys, blocks of values]
+
+Columns describe themselves: `plain_of` turns them into what `Form.plain` returns, without knowing a
+type. The translation between releases works on that, and so does a reader whose classes differ.
+The columns depend only on the values, not on which of them are the same object.
+
+Exact scalars always come back unchanged, and so do lists, tuples, dicts and simple records of such
+values: a look at their classes verifies them. All other columns are read back and compared.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import struct
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain, count, islice, repeat
+from operator import attrgetter, itemgetter
+from typing import Any, Final, TypeAlias, get_args, get_origin
+
+import attrs
+import cbor2
+
+from quorum.objects.cattrs_types import CONVERTER, Converter
+from quorum.objects.conversion import Form
+from quorum.objects.interruptible import Interruptible, dumps
+from quorum.objects.object_graph import (
+    BLOCK,
+    DEPTH_MAX,
+    are_only_parts,
+    blocks,
+    columns_of,
+    differ,
+    field_names,
+    local_fields,
+)
+from quorum.objects.pydantic_models import is_model
+from quorum.objects.records import as_key, field_defaults, field_hints, filled, only_stores_fields
+from quorum.objects.tuples import loads_with_tuples
+
+Column: TypeAlias = list[Any]
+Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
+"""Makes records from the values of their fields, with one list for each field."""
+
+_SCALARS: Final = (str, int, bytes, bool, float)
+
+
+class Columns:
+    """Converts the values of one type to and from columns."""
+
+    def __init__(
+        self,
+        kind: Any,
+        converter: Converter = CONVERTER,
+        *,
+        verify: bool = True,
+        is_immutable: bool = False,
+    ) -> None:
+        """With `is_immutable`, nothing in such a value can change, and equal parts are shared."""
+        self._converter, self._is_immutable = converter, is_immutable
+        self._layout = self._layout_of(kind, DEPTH_MAX if verify else None, ())
+
+    def pack(self, value: Any) -> Column:
+        """Return the column of one value. With `verify`, raise any error if that would change."""
+        return self._layout.pack([value])
+
+    def unpack(self, column: Column) -> Any:
+        """Return the value of a decoded column; raise any error if that is invalid."""
+        return self._layout.unpack(column, 1)[0]
+
+    def maker(self, annotation: Any) -> Make:
+        """Return the function that makes records as the converter does: by calling their class."""
+        kind = get_origin(annotation) or annotation
+        fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+        names = field_names(kind) or ()
+        keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
+        parameters = inspect.signature(kind).parameters.values()
+        positional = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
+
+        def make(*values: Any) -> Any:
+            pairs = list(zip(names, values, strict=True))
+            record = kind(**{keywords[name]: value for name, value in pairs if name in keywords})
+            for name, value in pairs:
+                if name not in keywords:
+                    setattr(record, name, value)
+            return record
+
+        call = kind if positional == list(map(keywords.get, names)) else make
+        return lambda columns: list(map(call, *columns))
+
+    def _layout_of(self, kind: Any, depth_max: int | None, outer: tuple[Any, ...]) -> _Layout:
+        form = Form(kind, self._converter)
+        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        if kind in _SCALARS:
+            return _Scalars(form, depth_max, kind)
+        with suppress(TypeError):  # a field has a type that only its class can convert
+            if _is_record(origin) and origin not in outer:
+                return self._records(kind, depth_max, (*outer, origin))
+        if origin in (list, tuple, dict) and arguments:
+            inner = depth_max and depth_max - 1
+            parts = [self._layout_of(one, inner, outer) for one in arguments if one is not ...]
+            if not self._is_immutable or any(isinstance(one, _Split) for one in parts):
+                is_fixed = origin is tuple and arguments[-1] is not ...
+                return (_Tuples if is_fixed else _Containers)(form, depth_max, origin, parts)
+        return (_Encoded if self._is_immutable else _Layout)(form, depth_max)
+
+    def _records(self, annotation: Any, depth_max: int | None, outer: tuple[Any, ...]) -> _Records:
+        form, kind = Form(annotation, self._converter), get_origin(annotation) or annotation
+        held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
+        hints, is_simple = field_hints(kind), only_stores_fields(kind)
+        inner = depth_max - 1 if depth_max and is_simple else None  # else it is verified as a whole
+        types = [filled(hints.get(name, Any), held) for name in field_names(kind) or ()]
+        parts = [self._layout_of(one, inner, outer) for one in types]
+        defaults = {}
+        if self._is_immutable and self._converter.omits_defaults(kind):
+            for name, default in field_defaults(kind).items():
+                with suppress(TypeError, LookupError):  # it depends on the record, or is none
+                    defaults |= {name: default()} if default else {}
+        return _Records(form, depth_max, kind, parts, defaults, self.maker(annotation), is_simple)
+
+
+def column_of(plain: Any) -> Column:
+    """Return the column of one value that is already converted."""
+    return ["rows", [plain]]
+
+
+def plain_of(column: Column) -> Any:
+    """Return the value of a decoded column in its converted form."""
+    return _plain(column, 1)[0]
+
+
+@attrs.frozen
+class _Layout:
+    """Converts a block of values. This class writes rows; its subclasses do so if nothing fits."""
+
+    form: Form
+    depth_max: int | None
+    """The levels of nesting that a value may have; None if it is not verified here."""
+
+    def pack(self, values: list[Any]) -> Column:
+        split = self._split(values)
+        column = split or ["rows", list(map(self.form.plain, values))]
+        if self.depth_max is not None and not (split and self._is_exact(values)):
+            copies = self.unpack(cbor2.load(Interruptible(dumps(column))), len(values))
+            if differ(values, copies, self.depth_max):
+                raise ValueError("a value would not come back unchanged")
+        return column
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        return list(map(self.form.typed, _plain(column, size)))
+
+    def _split(self, _values: list[Any], /) -> Column | None:
+        """Return the column of this layout, if the values fit it."""
+        return None
+
+    def _is_exact(self, _values: list[Any], /) -> bool:
+        """Return whether values that fit come back unchanged if their parts do."""
+        return True
+
+
+@attrs.frozen
+class _Scalars(_Layout):
+    kind: type
+
+    def _split(self, values: list[Any]) -> Column | None:
+        if not _are_all(self.kind, values):
+            return None
+        return ["rows", values] if self.kind is float else _pack_scalars(values)  # -0.0 equals 0.0
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        values = _plain(column, size)
+        return values if _are_all(self.kind, values) else list(map(self.form.typed, values))
+
+
+@attrs.frozen
+class _Encoded(_Layout):
+    """Immutable values. Those with the same encoding become one object, which saves memory."""
+
+    def _split(self, values: list[Any]) -> Column:
+        objects = dict(zip(map(id, values), values, strict=True))
+        encodings = {key: cbor2.dumps(self.form.plain(one)) for key, one in objects.items()}
+        return ["encoded", _pack_scalars(list(map(encodings.__getitem__, map(id, values))))]
+
+    def _is_exact(self, _values: list[Any]) -> bool:
+        return False
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "encoded":
+            return super().unpack(column, size)
+        encodings = _plain(column[1], size)
+        values = {one: self.form.typed(loads_with_tuples(one)) for one in dict.fromkeys(encodings)}
+        return list(map(values.__getitem__, encodings))
+
+
+@attrs.frozen
+class _Split(_Layout):
+    """Values of exactly one class, whose parts have columns of their own."""
+
+    kind: Any
+    parts: Sequence[_Layout]
+
+
+@attrs.frozen
+class _Records(_Split):
+    defaults: Mapping[str, Any]
+    """The column of one of these fields is left out if it has only the default."""
+    make: Make
+    is_simple: bool
+    """See `only_stores_fields`."""
+
+    def _split(self, values: list[Any]) -> Column | None:
+        if not _are_all(self.kind, values):
+            return None
+        columns = {}
+        for name, part in zip(field_names(self.kind) or (), self.parts, strict=True):
+            field = list(map(attrgetter(name), values))
+            if name not in self.defaults or field != [self.defaults[name]] * len(field):
+                columns[name] = part.pack(field)
+        return ["records", columns]
+
+    def _is_exact(self, values: list[Any]) -> bool:
+        return self.is_simple and not self.defaults and are_only_parts(self.kind, values)
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        names = field_names(self.kind) or ()
+        if column[0] != "records" or {*column[1], *self.defaults} != set(names):
+            return super().unpack(column, size)
+        found = column[1]
+        fields = [
+            part.unpack(found[name], size) if name in found else [self.defaults[name]] * size
+            for name, part in zip(names, self.parts, strict=True)
+        ]
+        return self.make(fields)
+
+
+@attrs.frozen
+class _Tuples(_Split):
+    def _split(self, values: list[Any]) -> Column | None:
+        if not _are_all(tuple, values) or set(map(len, values)) != {len(self.parts)}:
+            return None
+        parts = enumerate(self.parts)
+        return ["tuples", [part.pack(list(map(itemgetter(at), values))) for at, part in parts]]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "tuples":
+            return super().unpack(column, size)
+        parts = zip(self.parts, column[1], strict=True)
+        return list(zip(*(part.unpack(one, size) for part, one in parts), strict=True))
+
+
+@attrs.frozen
+class _Containers(_Split):
+    @property
+    def _name(self) -> str:
+        return "dicts" if self.kind is dict else "lists"
+
+    def _split(self, values: list[Any]) -> Column | None:
+        if not _are_all(self.kind, values):
+            return None
+        lengths, *contents = columns_of(self.kind, values)
+        parts = zip(self.parts, contents, strict=True)
+        packed = (list(map(part.pack, blocks(items))) for part, items in parts)
+        return [self._name, _pack_scalars(list(lengths)), *packed]
+
+    def _is_exact(self, _values: list[Any]) -> bool:
+        """Return False for keys with parts: after a change in place, two of them may be equal."""
+        return self.kind is not dict or not isinstance(self.parts[0], _Split)
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != self._name:
+            return super().unpack(column, size)
+        return _containers(self.kind, column, size, [part.unpack for part in self.parts])
+
+
+def _plain(column: Column, size: int) -> list[Any]:
+    """Return the converted values of a column; raise `ValueError` unless it has so many."""
+    match column:
+        case ["rows", list(values)]:
+            pass
+        case ["repeated", [value], b""]:
+            values = [value] * size
+        case ["repeated", list(distinct), numbers]:
+            values = list(map(distinct.__getitem__, struct.unpack(f"<{size}H", numbers)))
+        case ["encoded", encodings]:
+            values = list(map(loads_with_tuples, _plain(encodings, size)))
+        case ["records", dict(fields)]:
+            values = [{} for _ in range(size)]
+            for name, field in fields.items():
+                for record, value in zip(values, _plain(field, size), strict=True):
+                    record[name] = value
+        case ["tuples", parts]:
+            values = list(map(list, zip(*(_plain(part, size) for part in parts), strict=True)))
+        case ["lists", _, _]:
+            values = _containers(list, column, size, [_plain])
+        case ["dicts", _, _, _]:
+            values = _containers(dict, column, size, [_plain_keys, _plain])
+        case _:
+            raise ValueError(f"{column!r:.100} is not a column")
+    if len(values) != size:
+        raise ValueError(f"a column has {len(values)} values instead of {size}")
+    return values
+
+
+def _plain_keys(column: Column, size: int) -> Iterable[Any]:
+    return map(as_key, _plain(column, size))
+
+
+def _containers(
+    kind: type, column: Column, size: int, readers: Sequence[Callable[[Column, int], Iterable[Any]]]
+) -> list[Any]:
+    """Fill containers block by block. Other threads can run between two blocks."""
+    lengths = _plain(column[1], size)
+    total = sum(lengths)
+    starts = range(0, total, BLOCK)
+    if any(len(packed) != len(starts) for packed in column[2:]):
+        raise ValueError(f"a column does not have the blocks for its {total} items")
+
+    def read(reader: Callable[[Column, int], Iterable[Any]], packed: Any) -> Iterator[Any]:
+        sizes = (min(BLOCK, total - start) for start in starts)
+        return chain.from_iterable(reader(*block) for block in zip(packed, sizes, strict=True))
+
+    parts = [read(*pair) for pair in zip(readers, column[2:], strict=True)]
+    items = zip(*parts, strict=True) if kind is dict else parts[0]
+    return list(map(kind, map(islice, repeat(items), lengths)))
+
+
+def _pack_scalars(values: list[Any]) -> Column:
+    """Return the column of scalars that nothing tells apart if they are equal."""
+    distinct = dict.fromkeys(values)
+    if 2 * len(distinct) > len(values):
+        return ["rows", values]
+    if len(distinct) == 1:
+        return ["repeated", list(distinct), b""]
+    numbers = map(dict(zip(distinct, count())).__getitem__, values)
+    return ["repeated", list(distinct), struct.pack(f"<{len(values)}H", *numbers)]
+
+
+def _are_all(kind: type, values: list[Any]) -> bool:
+    return set(map(type, values)) == {kind}
+
+
+def _is_record(kind: Any) -> bool:
+    """Return False for a class that has more than its fields, as a model has those that are set."""
+    has_fields = isinstance(kind, type) and bool(field_names(kind))
+    return has_fields and not is_model(kind) and not local_fields(kind)

@@ -1,0 +1,341 @@
+"""Columns hold what rows hold, and the checks by columns find what those by rows find."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import OrderedDict
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Generic, TypeVar
+
+import attrs
+import cbor2
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from pydantic import BaseModel
+
+from quorum import command
+from quorum.objects.columns import Columns, plain_of
+from quorum.objects.conversion import Form
+from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
+from quorum.objects.replicated_object import Replicated
+from quorum.objects.shared_objects import may_have_shared, shared_places
+
+T = TypeVar("T")
+
+
+class Colour(Enum):
+    """Is stored as text."""
+
+    RED = "red"
+    BLUE = "blue"
+
+
+class Name(str):
+    """Equals a text, but is none."""
+
+    __slots__ = ()
+
+
+class Model(BaseModel):
+    """Knows whether its field was given."""
+
+    size: int = 0
+
+
+@attrs.frozen
+class Values:
+    """Immutable values that are equal to others, and differ from them."""
+
+    number: float
+    count: int
+    price: Decimal
+    at: datetime
+    name: str
+    colour: Colour | None
+    sizes: tuple[float, ...]
+    pair: tuple[str, int]
+
+
+@attrs.define
+class Box(Generic[T]):
+    """Has fields that `__init__` takes in another way, or not at all."""
+
+    _items: list[T] = attrs.field(kw_only=True)
+    opened: int = attrs.field(default=0, init=False)
+
+
+@dataclasses.dataclass
+class Job:
+    """Has mutable parts, and may contain others of its class."""
+
+    values: Values
+    tags: list[str]
+    by_pair: dict[tuple[str, int], Box[int]]
+    model: Model
+    anything: Any
+    steps: list[Job]
+
+
+class UrgentJob(Job):
+    """Would come back as a `Job`."""
+
+
+@dataclasses.dataclass
+class Jobs:
+    """A replicated object."""
+
+    jobs: dict[str, Job] = dataclasses.field(default_factory=dict)
+
+    @command
+    def clear(self) -> None:
+        """Remove all jobs."""
+        self.jobs.clear()
+
+
+def box(items: list[int], opened: int) -> Box[int]:
+    made = Box(items=items)
+    made.opened = opened
+    return made
+
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+ZONES = [UTC, *(timezone(timedelta(hours=hours), name) for hours, name in [(2, "A"), (2, "B")])]
+numbers = st.sampled_from([1, 1.0, True, 0, 0.0, -0.0, False, float("nan"), 2**70])
+texts = st.sampled_from(["", "a", "ä\0"])
+pairs = st.tuples(texts, st.integers(0, 1))
+values = st.builds(
+    Values,
+    numbers,
+    st.sampled_from([1, True, 0, -(2**70)]),
+    st.sampled_from(["1", "1.0", "1.00", "0", "-0", "1E+1", "10"]).map(Decimal),
+    st.sampled_from(ZONES).map(NOON.astimezone),
+    texts,
+    st.sampled_from([None, *Colour]),
+    st.lists(numbers, max_size=2).map(tuple),
+    pairs,
+)
+
+
+def jobs_with(steps):
+    return st.builds(
+        Job,
+        values,
+        st.lists(texts, max_size=2),
+        st.dictionaries(pairs, st.builds(box, st.lists(st.integers()), st.integers()), max_size=2),
+        st.builds(Model) | st.builds(Model, size=st.integers(0, 1)),
+        numbers | st.lists(numbers, max_size=2),
+        steps,
+    )
+
+
+jobs = jobs_with(st.lists(jobs_with(st.builds(list)), max_size=1))
+states = st.builds(Jobs, st.dictionaries(st.text(max_size=2), jobs, min_size=1, max_size=5))
+
+
+def decoded(plain: Any) -> Any:
+    return cbor2.loads(cbor2.dumps(plain))
+
+
+def through(columns: Columns, value: Any) -> Any:
+    return columns.unpack(decoded(columns.pack(value)))
+
+
+COLUMNS = Columns(Jobs)
+SHARING = Columns(tuple[Values, ...], is_immutable=True)
+
+
+@given(states)
+def test_values_come_back_exactly_and_nothing_mutable_is_shared(state):
+    """The copy has the same columns, so replicas do not differ by having restored a snapshot."""
+    copy = through(COLUMNS, state)
+
+    assert repr(state) == repr(copy)
+    given_fields = [
+        [job.model.model_fields_set for job in one.jobs.values()] for one in (state, copy)
+    ]
+    assert given_fields[0] == given_fields[1]
+    assert [] == shared_places(copy)
+    assert not may_have_shared(copy)
+    assert not differ([state], [copy], DEPTH_MAX)
+    assert cbor2.dumps(COLUMNS.pack(state)) == cbor2.dumps(COLUMNS.pack(copy))
+
+
+@given(states)
+def test_columns_are_read_as_rows_without_their_type(state):
+    """The translation between releases needs exactly these rows."""
+    rows = plain_of(decoded(COLUMNS.pack(state)))
+
+    assert cbor2.dumps(Form(Jobs).plain(state)) == cbor2.dumps(rows)
+
+
+@given(st.lists(values, max_size=8).map(lambda rows: tuple(rows * 2)))
+def test_immutable_values_are_shared_only_if_nothing_tells_them_apart(rows):
+    """The columns do not depend on what is shared."""
+    copy = through(SHARING, rows)
+
+    assert repr(rows) == repr(copy)
+    assert all(
+        one.sizes is other.sizes for one, other in zip(copy, copy[len(copy) // 2 :], strict=False)
+    )
+    assert cbor2.dumps(SHARING.pack(rows)) == cbor2.dumps(SHARING.pack(copy))
+    assert cbor2.dumps(Form(tuple[Values, ...]).plain(rows)) == cbor2.dumps(
+        plain_of(decoded(SHARING.pack(rows)))
+    )
+
+
+@given(states, values, st.sampled_from(list(attrs.fields_dict(Values))))
+def test_the_comparison_by_columns_finds_what_that_by_rows_finds(state, other, name):
+    """One field of one record gets another value, which may be an equal one."""
+    copy = through(COLUMNS, state)
+    job = list(copy.jobs.values())[-1]
+    job.values = attrs.evolve(job.values, **{name: getattr(other, name)})
+
+    assert bool(difference(state, copy, DEPTH_MAX)) == differ([state], [copy], DEPTH_MAX)
+
+
+CHANGES = {
+    "a subclass of a record": lambda job: setattr(job, "__class__", UrgentJob),
+    "a subclass of a text": lambda job: job.tags.append(Name("a")),
+    "a subclass of a dict": lambda job: setattr(job, "by_pair", OrderedDict()),
+    "a tuple for a list": lambda job: setattr(job, "tags", ()),
+    "a number for a text": lambda job: job.tags.append(1),
+    "an attribute that is no field": lambda job: setattr(job, "cache", {}),
+}
+
+
+def many_jobs() -> Jobs:
+    one = Values(1.0, 1, Decimal(1), NOON, "a", None, (), ("a", 1))
+    return Jobs({str(at): Job(one, ["a"], {}, Model(), at, []) for at in range(BLOCK + 1)})
+
+
+@pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
+def test_one_value_that_would_change_is_refused_among_many(change):
+    """It is in the last block."""
+    machine = Replicated(Jobs())
+    machine.state = many_jobs()
+    change(machine.state.jobs[str(BLOCK)])
+
+    with pytest.raises(ValueError, match=rf"jobs\['{BLOCK}'\]"):
+        machine.snapshot()
+
+
+@dataclasses.dataclass
+class Doubled:
+    """Would be doubled again at each restart."""
+
+    size: int
+
+    def __post_init__(self) -> None:
+        self.size *= 2
+
+
+@dataclasses.dataclass
+class Handwritten:
+    """Does so in its own `__init__`."""
+
+    size: int
+
+    def __init__(self, size: int) -> None:
+        self.size = 2 * size
+
+
+@dataclasses.dataclass
+class Assigned:
+    """Does so in `__setattr__`."""
+
+    size: int
+
+    def __setattr__(self, name: str, value: int) -> None:
+        super().__setattr__(name, 2 * value)
+
+
+@dataclasses.dataclass
+class Simple:
+    """Only stores its field."""
+
+    size: int
+
+
+class WithProperty(Simple):
+    """Changes it in a property."""
+
+    size = property(lambda self: 2 * vars(self)["size"], lambda self, n: vars(self).update(size=n))
+
+
+@attrs.frozen
+class Converted:
+    """Does so in a converter."""
+
+    size: int = attrs.field(converter=lambda size: 2 * size)
+
+
+@pytest.mark.parametrize("kind", [Doubled, Handwritten, Assigned, WithProperty, Converted])
+def test_a_class_that_runs_its_own_code_is_read_back(kind):
+    """A look at the classes of its fields would find nothing."""
+    columns = Columns(list[kind])
+
+    assert [kind(0)] == through(columns, [kind(0)])
+    with pytest.raises(ValueError, match="unchanged"):
+        columns.pack([kind(1)])
+
+
+def test_a_simple_class_is_not_read_back(monkeypatch):
+    """That is most of the time that columns save."""
+    monkeypatch.setattr("quorum.objects.columns.differ", None)
+
+    assert Columns(dict[str, list[Simple]]).pack({"a": [Simple(1)]})
+
+
+def test_an_object_in_two_blocks_stays_one_object():
+    """The snapshot has columns, in which the name of a field appears once for each block."""
+    machine = Replicated(Jobs())
+    machine.state = many_jobs()
+    machine.state.jobs["0"].tags = machine.state.jobs[str(BLOCK)].tags
+
+    machine.restore(data := machine.snapshot())
+
+    first, second, *_, last = machine.state.jobs.values()
+    assert first.tags is last.tags is not second.tags
+    assert data.count(b"anything") < 10
+
+
+@pytest.mark.parametrize("size", [0, BLOCK - 1, BLOCK, BLOCK + 1])
+def test_containers_end_anywhere_in_a_block(size):
+    """Blocks have a fixed size, whatever the containers are to which their items belong."""
+    value = [{at: [at % 3] * 2 for at in range(size)}, {}, {0: []}]
+
+    assert value == through(Columns(list[dict[int, list[int]]]), value)
+
+
+def test_a_reader_with_other_classes_reads_rows():
+    """What is shared in an immutable type must not be shared in a mutable one."""
+    column = Columns(tuple[tuple[int, ...], ...], is_immutable=True).pack(((1,), (1,)))
+    records = Columns(list[Box[int]]).pack([box([1], 2)])
+
+    one, other = Columns(list[Any]).unpack(decoded(column))
+    assert [1] == one == other
+    assert one is not other
+    rows = Columns(list[Mapping[str, Any]]).unpack(decoded(records))
+    assert [{"_items": [1], "opened": 2}] == rows
+
+
+@pytest.mark.parametrize(
+    "column",
+    [
+        ["lists", ["rows", [3]], [["rows", [1, 2]]]],
+        ["lists", ["rows", [1]], [["rows", [1, 2]]]],
+        ["lists", ["rows", [3]], []],
+        ["lists", ["rows", [0]], [["rows", [1]]]],
+        ["lists", ["rows", [2**40]], [["repeated", [1], b""]]],
+        ["lists", ["rows", []], []],
+        ["unknown"],
+    ],
+)
+def test_a_damaged_column_is_refused(column):
+    """No value is dropped or made up."""
+    with pytest.raises(ValueError, match="column"):
+        Columns(list[int]).unpack(column)
