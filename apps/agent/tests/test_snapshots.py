@@ -82,7 +82,7 @@ async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(a
     first = await agents.start("a", server=True, bootstrap_expect=1)
     big = bytes(300_000)
     for number in range(5):
-        await first.put(f"key/{number}", big)
+        await first.put(f"key/{number}", big + bytes(number))  # equal ones would be saved once
     for _ in range(30):
         index = await first.put("counter", b"")
     data = b"".join([piece async for piece in save(first.ask)])
@@ -110,4 +110,4 @@ async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(a
             await eventually(is_followed)
     found = await client.get("key/1")
     assert found is not None
-    assert (big, at) == (found.value, found.modify_index)
+    assert (big + bytes(1), at) == (found.value, found.modify_index)

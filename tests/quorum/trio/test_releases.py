@@ -9,6 +9,7 @@ from enum import Enum
 from random import Random
 from typing import Any
 
+import cbor2
 import pytest
 import trio
 from attrs import define, field
@@ -35,6 +36,8 @@ from quorum import (
     open_server,
 )
 from quorum.batteries import Value
+from quorum.machine import session_snapshot
+from quorum.objects.object_snapshot import plain_fields
 from quorum.trio.retry import retry
 
 NAMES = ("ann", "bob", "cem")
@@ -181,7 +184,8 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
         await cluster.stop(name)
         storage = cluster.storages[name]
         snapshot = await storage.open_snapshot((await storage.load()).mark)
-        return await snapshot.read(0, snapshot.size)
+        sessions, state = session_snapshot.unpack(await snapshot.read(0, snapshot.size))
+        return sessions, cbor2.loads(state)["schema"], cbor2.dumps(plain_fields(state))
 
     assert await stored("bob") == await stored("ann")
 
