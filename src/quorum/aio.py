@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -120,7 +121,7 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Replica.do`."""
-        return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+        return await self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
 
     async def do_or_undo(
         self,
@@ -134,6 +135,9 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Replica.read`."""
+        if not self.inner._in_thread:  # noqa: SLF001 - its facade
+            make = partial(self.inner._read, question, args, kwargs)  # noqa: SLF001 - its facade
+            return await self.callers.submit(make, writes=False)
         return await self.callers.run(
             lambda: self.inner.read(question, *args, **kwargs), writes=False
         )
@@ -178,7 +182,7 @@ class Client(ClientFacade[AsyncioCallers]):
         self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Client.do`."""
-        return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+        return await self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
 
     async def do_or_undo(
         self,
@@ -192,7 +196,8 @@ class Client(ClientFacade[AsyncioCallers]):
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Client.read`."""
-        return await self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
+        make = partial(self.inner._read, query, args, kwargs)  # noqa: SLF001 - its facade
+        return await self.callers.submit(make, writes=False)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs

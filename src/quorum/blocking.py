@@ -128,7 +128,7 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
 
     def do(self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Replica.do`."""
-        return self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+        return self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
         self,
@@ -142,6 +142,9 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Replica.read`."""
+        if not self.inner._in_thread:  # noqa: SLF001 - its facade
+            make = partial(self.inner._read, question, args, kwargs)  # noqa: SLF001 - its facade
+            return self.callers.submit(make, writes=False)
         return self.callers.run(lambda: self.inner.read(question, *args, **kwargs), writes=False)
 
     def peek(
@@ -180,7 +183,7 @@ class Client(ClientFacade[ThreadCallers]):
 
     def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.do`."""
-        return self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+        return self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
         self,
@@ -192,7 +195,8 @@ class Client(ClientFacade[ThreadCallers]):
 
     def read(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.read`."""
-        return self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
+        make = partial(self.inner._read, query, args, kwargs)  # noqa: SLF001 - its facade
+        return self.callers.submit(make, writes=False)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs

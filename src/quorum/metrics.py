@@ -16,8 +16,9 @@ numbers may belong to slightly different moments.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from itertools import accumulate
 from typing import Any
 
 import attrs
@@ -25,13 +26,18 @@ import attrs
 from quorum.core.effects import Role
 from quorum.core.raft import Statistics
 from quorum.facades import ServerFacade
-from quorum.trio.counters import Counters
-from quorum.trio.server import Server
+from quorum.trio.counters import LATENCY_BOUNDS, CallMeter, Counters
+from quorum.trio.server import Server, call_meters
 from quorumkit.extras import from_extra
 
 with from_extra("metrics"):
     from prometheus_client import CollectorRegistry
-    from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+    from prometheus_client.metrics_core import (
+        CounterMetricFamily,
+        GaugeMetricFamily,
+        HistogramMetricFamily,
+        Metric,
+    )
     from prometheus_client.registry import Collector
 
     from quorumkit.metrics import collected
@@ -85,6 +91,7 @@ class ServerCollector(Collector):
         """See `prometheus_client.registry.Collector.collect`."""
         yield from _of_statistics(self._server.statistics())
         yield from _of_counters(self._server.id, self._server.counters())
+        yield from _of_calls(self._server.id, call_meters(self._server))
 
 
 @contextmanager
@@ -129,6 +136,21 @@ def _of_counters(server: str, counters: Counters) -> Iterator[Metric]:
         metric = CounterMetricFamily(f"quorum_{name}", COUNTERS[name], labels=("server",))
         metric.add_metric((server,), getattr(counters, name))
         yield metric
+
+
+def _of_calls(server: str, meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
+    text = "The time that calls of `do` and `read` have taken, including failed ones."
+    latency = HistogramMetricFamily("quorum_call_seconds", text, labels=("server", "call"))
+    text = "Calls of `do` and `read` that have failed, or were cancelled."
+    errors = CounterMetricFamily("quorum_call_errors", text, labels=("server", "call", "error"))
+    bounds = [*(str(float(bound)) for bound in LATENCY_BOUNDS), "+Inf"]
+    for call, meter in meters.items():
+        buckets = list(zip(bounds, accumulate(meter.buckets), strict=True))
+        latency.add_metric((server, call), buckets, meter.seconds)
+        for name, count in meter.errors.copy().items():
+            errors.add_metric((server, call, name), count)
+    yield latency
+    yield errors
 
 
 def _gauge(name: str, text: str, server: str, value: float) -> Metric:

@@ -65,7 +65,9 @@ CLIENT = [
     [0, "hello", *protocol.VERSIONS],
     [0, None, [*protocol.VERSIONS, MEMBERS.to_bytes()]],
     [1, "propose", b"envelope"],
-    [2, "read", b"query", b"", False, bytes(protocol.READ_ID_BYTES)],
+    [1, "propose", b"header", [b"call", b""]],
+    [2, "read", bytes(protocol.READ_ID_BYTES), [b"query", b""]],
+    [2, "watch", b"query", b"", False, bytes(protocol.READ_ID_BYTES)],
     [2, "Unavailable", "no leader"],
 ]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from quorum.batteries import leases, lock
+from quorum.objects.batch_format import join_calls
 from quorum.trio.remote.service import Service
 from quorum.trio.undo import Claim
 from quorumkit.leased import Leased
@@ -29,8 +30,8 @@ def key_expires_early(patch):
 def client_command_unchecked(patch):
     """Appends a client's command without checking that the servers can apply it."""
 
-    async def sabotaged(_service, envelope):
-        return envelope
+    async def sabotaged(_service, calls):
+        return join_calls(calls)
 
     patch.setattr(Service, "_validated", sabotaged)
 

@@ -35,10 +35,10 @@ def schema_outlives_the_upgrade(patch):
 def call_encoded_before_replay(patch):
     """Encodes a call before the restarted server knows the schema in force."""
 
-    async def encode_call(machine, _read_barrier, *call):
+    def encode_at_once(machine, *call):
         return machine.encode_call(*call)
 
-    patch.setattr(replica, "encode_call", encode_call)
+    patch.setattr(replica, "encode_at_once", encode_at_once)
 
 
 @broken(Named(f"{TESTS}::test_each_migration_runs_once"))

@@ -180,8 +180,9 @@ def advance_commit(state: State) -> None:
     index = reached(state.log.members, matches, 0)
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
+        delay = 0.0 if state.commit < state.last_forwarded else state.config.commit_delay
         state.commit = index
-        state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
+        state.commit_notice = min(state.commit_notice, state.now + delay)
 
 
 def replicate(state: State) -> None:

@@ -214,6 +214,8 @@ class State:
     heartbeat_deadline: float = float("inf")
     commit_notice: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
+    last_forwarded: Index = 0
+    """The newest entry for which a caller at a follower waits. Its commit is sent at once."""
     thrift: Thrift = field(factory=Thrift)
     uncommitted_bytes: int = 0
     backlog: Backlog = field(factory=Backlog)

@@ -1,7 +1,7 @@
 """Encodes the results that sessions keep as CBOR, so that a repetition gets exactly the same one.
 
-Only plain values are accepted. Tuples, which CBOR would turn into lists, and the two kinds of
-failures have tags of their own. Dicts keep their order.
+Only plain values are accepted. Tuples, which CBOR would turn into lists, `Results`, and the two
+kinds of failures have tags of their own. Dicts keep their order.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import cbor2
 
-from quorum.machine.state_machine import Failed, WithoutResult
+from quorum.machine.state_machine import Failed, Results, WithoutResult
 from quorumkit.strict_cbor import NoTags
 
 DEPTH_MAX: Final = 32
@@ -18,11 +18,12 @@ DEPTH_MAX: Final = 32
 
 TUPLE_TAG: Final = 60
 """The CBOR tag of a tuple. Like those of the failures, it is our own."""
-_FAILED, _WITHOUT_RESULT = 58, 59
+_FAILED, _WITHOUT_RESULT, _RESULTS = 58, 59, 61
 _POSITIVE_BIGNUM, _NEGATIVE_BIGNUM = 2, 3
 
 _ENCODERS: Final[dict[type, Any]] = {
     tuple: lambda out, it: out.encode_semantic(TUPLE_TAG, list(it)),
+    Results: lambda out, it: out.encode_semantic(_RESULTS, list(it)),
     Failed: lambda out, it: out.encode_semantic(_FAILED, [it.reason, it.details]),
     WithoutResult: lambda out, it: out.encode_semantic(_WITHOUT_RESULT, it.reason),
 }
@@ -30,6 +31,7 @@ _ENCODERS: Final[dict[type, Any]] = {
 _DECODERS: Final = NoTags(
     {
         TUPLE_TAG: lambda items, _: tuple(items),
+        _RESULTS: lambda items, _: Results(items),
         _FAILED: lambda fields, _: Failed(*fields),
         _WITHOUT_RESULT: lambda reason, _: WithoutResult(reason),
         _POSITIVE_BIGNUM: lambda data, _: int.from_bytes(data),
@@ -78,7 +80,7 @@ def _room_after(value: Any, room: int, depth: int, bytes_max: int) -> int:
     room -= 1 + (len(value) if kind in (str, bytes) else 0)
     if room < 0:
         raise _too_large(bytes_max)
-    if kind in (list, tuple, dict):
+    if kind in (list, tuple, dict, Results):
         if depth == 0:
             raise ValueError(f"it has more than {DEPTH_MAX} containers within each other")
         for part in (*value, *value.values()) if kind is dict else value:

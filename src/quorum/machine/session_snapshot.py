@@ -16,6 +16,7 @@ import cbor2
 from attrs import asdict, astuple, frozen
 
 from quorum.machine.result_codec import decode
+from quorum.machine.state_machine import Results
 from quorumkit.strict_cbor import STRICT
 
 MAGIC: Final = b"quorum.sessions/3\n"
@@ -120,8 +121,8 @@ def _check_row(row: Row, limits: Limits) -> None:
     lowest = row.below
     for number, data in row.results:
         _check(lowest <= number < row.below + limits.window_max, "a result is out of its window")
-        _check(len(data) <= limits.result_bytes_max, "a result has the wrong length")
-        decode(data)
+        is_batch = type(decode(data)) is Results
+        _check(is_batch or len(data) <= limits.result_bytes_max, "a result has the wrong length")
         lowest = number + 1
 
 

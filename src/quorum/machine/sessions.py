@@ -33,6 +33,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import chain
@@ -48,6 +49,7 @@ from quorum.machine.session_requests import HEADER_BYTES, MAGIC, UINT_MAX, Reque
 from quorum.machine.session_snapshot import Image, Limits, Row
 from quorum.machine.state_machine import (
     Failed,
+    Results,
     SessionEnded,
     SnapshotData,
     StateMachine,
@@ -75,9 +77,8 @@ CACHE_BYTES_MAX: Final = 64 << 20
 SMALL_RESULT_BYTES: Final = 128
 """Results up to this size are always stored, since a placeholder would be no smaller."""
 
-_NOT_CACHED: Final = encode(
-    WithoutResult("the command was applied, but there was no room to keep its result: read it"),
-    bytes_max=SMALL_RESULT_BYTES,
+_NOT_CACHED: Final = WithoutResult(
+    "the command was applied, but there was no room to keep its result: read it"
 )
 
 
@@ -354,16 +355,36 @@ class Sessions(StateMachine):
         if kept.dropped:
             self._release(kept.dropped)
             kept.dropped = ()
-        try:
-            kept.data = encode(answer, bytes_max=self._limits.result_bytes_max)
-        except ValueError as error:
-            answer = _replacement(answer, error)
-            kept.data = encode(answer, bytes_max=self._limits.result_bytes_max)
+        if type(answer) is Results:
+            answer, kept.data = self._encode_each(answer)
+        else:
+            answer, kept.data = self._encode(answer)
+            if self._cached_bytes and kept.charge > max(0, CACHE_BYTES_MAX - self._cached_bytes):
+                kept.data = encode(_NOT_CACHED, bytes_max=SMALL_RESULT_BYTES)
         if len(kept.data) > SMALL_RESULT_BYTES:
-            if self._cached_bytes and self._cached_bytes + kept.charge > CACHE_BYTES_MAX:
-                kept.data = _NOT_CACHED
             self._cached_bytes += kept.charge
         return answer
+
+    def _encode(self, answer: Any) -> tuple[Any, bytes]:
+        """Return a result, or its placeholder if it is not allowed, and the encoding of that."""
+        try:
+            return answer, encode(answer, bytes_max=self._limits.result_bytes_max)
+        except ValueError as error:
+            answer = _replacement(answer, error)
+            return answer, encode(answer, bytes_max=self._limits.result_bytes_max)
+
+    def _encode_each(self, answers: Results) -> tuple[Results, bytes]:
+        """Like `_encode`, for a batch. Of its large results it keeps those that have room."""
+        room = CACHE_BYTES_MAX - self._cached_bytes
+        with suppress(ValueError):
+            return answers, encode(answers, bytes_max=min(room, self._limits.result_bytes_max))
+        allowed, cached = Results(), Results()
+        for answer, data in map(self._encode, answers):
+            has_room = len(data) <= max(room, SMALL_RESULT_BYTES)
+            room -= len(data) if has_room else 0
+            allowed.append(answer)
+            cached.append(answer if has_room else _NOT_CACHED)
+        return allowed, encode(cached, bytes_max=UINT_MAX)
 
     def _release(self, slots: Sequence[_ResultSlot]) -> None:
         if self._cached_bytes:

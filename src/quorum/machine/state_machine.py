@@ -24,6 +24,7 @@ from quorum.errors import (
     CommandFailed,
     ConfigError,
     MachineTooOld,
+    QuorumError,
     SessionExpired,
 )
 from quorum.log import log_event
@@ -300,6 +301,10 @@ class WithoutResult:
     reason: str
 
 
+class Results(list[Any]):
+    """The results of the calls that share an entry. The limits of `Sessions` hold for each one."""
+
+
 _PLAIN_RESULTS = frozenset({bytes, int, type(None)})  # found faster than `isinstance` fails
 
 
@@ -307,11 +312,16 @@ def succeeded(result: Any) -> Any:
     """Return the result of a command, or raise the error that it stands for."""
     if type(result) in _PLAIN_RESULTS or not isinstance(result, (Failed, WithoutResult)):
         return result
+    raise error_of(result)
+
+
+def error_of(result: Failed | WithoutResult) -> QuorumError:
+    """Return the error that a result stands for."""
     if isinstance(result, SessionEnded):
-        raise SessionExpired(result.reason)
+        return SessionExpired(result.reason)
     if isinstance(result, Failed):
-        raise CommandFailed(result.reason, details=result.details)
-    raise AppliedWithoutResult(result.reason)
+        return CommandFailed(result.reason, details=result.details)
+    return AppliedWithoutResult(result.reason)
 
 
 class CommandMachine(StateMachine):

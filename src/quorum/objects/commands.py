@@ -70,7 +70,8 @@ class Moment:
     """
 
     index: Index = 0
-    """The log index of the command, which is unique and increasing."""
+    """The log index of the command, which is unique and increasing: two commands that take a
+    `Moment` never share an entry."""
     time: float = 0.0
     """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
     there is no leader."""
@@ -159,6 +160,11 @@ class Command:
         """True for the library's own commands, which a new cluster applies before it has begun."""
         return self.method.__name__.startswith("_quorum_")
 
+    @cached_property
+    def is_alone(self) -> bool:
+        """True for the library's own commands, which a paused database must not refuse."""
+        return self.name.startswith("_quorum_")
+
     @property
     def parameters(self) -> set[str]:
         """The names of the arguments that a caller may give."""
@@ -223,6 +229,8 @@ class Command:
         """Return all arguments by name, with their defaults."""
         if not kwargs and len(args) == self._positional == len(self._forms):  # `bind` is slow
             return dict(zip(self._forms, args, strict=True))
+        if not args and list(kwargs) == list(self._forms):
+            return dict(kwargs)
         try:
             given = self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -231,6 +239,8 @@ class Command:
         return given.arguments
 
     def _pack(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        if self._are_plain(arguments):
+            return arguments
         forms, shared = self._forms, self._shared_places(arguments)
         for name, value in arguments.items():
             try:
@@ -251,6 +261,13 @@ class Command:
             plain[_SHARED] = shared
         return plain
 
+    def _are_plain(self, arguments: Mapping[str, Any]) -> bool:
+        """Return whether these are all the arguments, and none needs a conversion or a check."""
+        forms = self._forms
+        return list(arguments) == list(forms) and all(
+            map(Form.is_plain, forms.values(), arguments.values())
+        )
+
     def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
         if SCALARS.issuperset(map(type, arguments.values())):
             return ()
@@ -263,6 +280,8 @@ class Command:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
         try:
             plain = loads_with_tuples(data)
+            if self._result.is_plain(plain):
+                return plain
             return read_answer(plain, self._result.typed, lambda: self.result_schema)
         except Exception as error:
             raise AppliedWithoutResult(
@@ -308,6 +327,8 @@ class Command:
 
     def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
         """Decode the arguments of a logged command; missing ones keep their defaults."""
+        if self._are_plain(plain):
+            return dict(plain)
         if not plain.keys() >= self._required:
             raise TypeError(f"it needs {sorted(self._required)}")
         forms = self._forms

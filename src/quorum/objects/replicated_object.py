@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from copy import deepcopy
-from functools import partial, singledispatch
+from functools import cached_property, partial, singledispatch
 from math import inf
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, get_args, get_origin
@@ -41,7 +41,8 @@ from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import Failed, StateMachine, WithoutResult
+from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
+from quorum.objects.batch_format import split_calls
 from quorum.objects.commands import (
     ARGUMENT_DEPTH_MAX,
     Command,
@@ -103,7 +104,7 @@ class Replicated(StateMachine, Generic[S]):
         """The schema that the cluster has recorded; None before the version's first command."""
         self._former: SchemaInForce | None = None
         self.in_thread = getattr(type(state), "in_thread", False) is True
-        self._call_bytes_max = call_bytes_max
+        self.call_bytes_max = call_bytes_max
         self._commands = _commands(state, (), self.state_type)
         if not self._commands:
             raise ConfigError(
@@ -138,7 +139,7 @@ class Replicated(StateMachine, Generic[S]):
         schema = self.schema  # the machine's thread may change it
         if schema is None:
             first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
-            carries = len(first) <= self._call_bytes_max and not command.is_internal
+            carries = len(first) <= self.call_bytes_max and not command.is_internal
             return first if carries else cbor2.dumps([name, plain])
         if name not in schema:
             raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
@@ -191,7 +192,7 @@ class Replicated(StateMachine, Generic[S]):
         """The names of all commands in the log."""
         return set(self._commands)
 
-    @property
+    @cached_property
     def paths(self) -> list[Path]:
         """The paths of the object itself and of all its parts that have commands."""
         return sorted({(), *(path for path, _ in self._commands.values())})
@@ -257,10 +258,10 @@ class Replicated(StateMachine, Generic[S]):
         except Untranslatable:
             self.schema = None
 
-    def apply(self, entries: Entries) -> Sequence[bytes | Failed | WithoutResult]:
-        """Call the methods; return their results as bytes."""
+    def apply(self, entries: Entries) -> Sequence[Any]:
+        """Call the methods; return their results as bytes, and those of a batch as `Results`."""
         indexes = range(entries.first, entries.last + 1)
-        return list(map(self._apply, entries.payloads, indexes, entries.stamps))
+        return list(map(self._apply_entry, entries.payloads, indexes, entries.stamps))
 
     def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
@@ -322,7 +323,23 @@ class Replicated(StateMachine, Generic[S]):
                 plain = self.schema.write(result_key(name), plain)
         return dumps_with_tuples(plain)
 
-    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
+    def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
+        calls = split_calls(payload)
+        if calls is None:
+            return self._apply(payload, index, stamp, 0)
+        return Results(
+            self._apply(call, index, stamp, position) if call else None
+            for position, call in enumerate(calls)
+        )
+
+    def _apply(
+        self,
+        payload: bytes,
+        index: Index,
+        stamp: int,
+        position: int,  # noqa: ARG002 - a database needs it
+    ) -> bytes | Failed | WithoutResult:
+        """Apply the call at this position of an entry."""
         try:
             name, plain, *carried = cbor2.loads(
                 payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH

@@ -24,6 +24,8 @@ TUPLE_ENCODERS: Final[dict[type, Any]] = {tuple: _write}
 
 _UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _write}
 
+_MARK: Final = cbor2.dumps(cbor2.CBORTag(TUPLE_TAG, 0))[:-1]
+
 TUPLE_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items)}
 """The `semantic_decoders` of `cbor2.loads` that read marked tuples."""
 
@@ -37,4 +39,6 @@ def dumps_with_tuples(plain: Any) -> bytes:
 
 def loads_with_tuples(data: bytes) -> Any:
     """Decode CBOR in which tuples may be marked."""
-    return cbor2.loads(data, semantic_decoders=TUPLE_DECODERS)
+    if _MARK in data:
+        return cbor2.loads(data, semantic_decoders=TUPLE_DECODERS)
+    return cbor2.loads(data)  # this is faster

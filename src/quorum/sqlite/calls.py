@@ -69,7 +69,7 @@ class _NoFields:
 
 
 class MustBeAlone(Exception):
-    """The last call must be repeated alone (see `quorum.sqlite.writer`)."""
+    """The last entry must be repeated alone (see `quorum.sqlite.writer`)."""
 
 
 class Calls(Replicated[Any]):
@@ -85,7 +85,10 @@ class Calls(Replicated[Any]):
         self.time = 0
         """The index of the last call, and its Unix time in milliseconds."""
         self.is_alone = False
-        """True while a command has a transaction and a new connection for itself."""
+        """True while an entry has a transaction and a new connection for itself."""
+        self._rolled_back: dict[int, bytes | Failed | WithoutResult] = {}
+        """The failures, by position, of the calls that have ended the transaction of their entry.
+        That has undone the calls before them, so the entry is repeated without them."""
 
     def _fields_of(self, state: object) -> object:
         kind: Any = type(state)
@@ -109,18 +112,27 @@ class Calls(Replicated[Any]):
         call = super().encode_call(path, command, args, kwargs)
         return _DATED.pack(_DATED_MARK, time_ns() // 1_000_000) + call
 
-    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
+    def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
+        result = super()._apply_entry(payload, index, stamp)
+        self._rolled_back.clear()
+        return result
+
+    def _apply(
+        self, payload: bytes, index: Index, stamp: int, position: int
+    ) -> bytes | Failed | WithoutResult:
         time, call = _split(payload)
         self.time, self.index = max(self.time, time), index
         if _is_own(call):
-            return super()._apply(call, index, stamp)
+            return super()._apply(call, index, stamp, position)
         self._check_build(f"entry {index}")
         self.builds = self.builds.used()
+        if position in self._rolled_back:
+            return self._rolled_back[position]
         writer = self.files.writer
         self.files.begin()
-        writer.begin_command(f"entry {index} {stamp}", self.time, alone=self.is_alone)
+        writer.begin_command(f"entry {index} {stamp} {position}", self.time, alone=self.is_alone)
         try:
-            result = super()._apply(call, index, stamp)
+            result = super()._apply(call, index, stamp, position)
         except sqlite3.OperationalError as error:  # from a `sqlite3.Cursor(db)`
             if not writer.stopped_at_limit(error):
                 raise
@@ -129,7 +141,10 @@ class Calls(Replicated[Any]):
         if writer.must_be_alone and not self.is_alone:
             raise MustBeAlone
         if problem and not isinstance(result, Failed):
-            return Failed(f"NotSupportedError: {problem}")
+            result = Failed(f"NotSupportedError: {problem}")
+        if position and not writer.in_transaction:
+            self._rolled_back[position] = result
+            raise MustBeAlone
         return result
 
     # Migrations.

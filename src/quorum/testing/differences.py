@@ -10,6 +10,7 @@ import cbor2
 from quorum.core.messages import Entries, Index
 from quorum.machine import session_snapshot as session_image
 from quorum.machine.session_requests import MAGIC, Request, parse, without_envelope
+from quorum.objects.batch_format import split_calls
 from quorum.testing.determinism import CAUSES
 
 
@@ -51,6 +52,8 @@ def _name(command: bytes) -> str:
 
 def _called(command: bytes) -> str | None:
     """Return the name of the method that a command of a replicated object calls."""
+    if calls := split_calls(without_envelope(command)):
+        return "`, `".join(dict.fromkeys(filter(None, map(_called, calls)))) or None
     match _plain(without_envelope(command)):
         case [str(name), dict(), *_]:
             return name

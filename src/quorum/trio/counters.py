@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from attrs import define
+from bisect import bisect_left
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from quorum.errors import CommandFailed, QuorumError
+
+LATENCY_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
+"""The upper bounds of the buckets of a `CallMeter` in seconds. A last bucket has no bound."""
+
+CANCELLED: Final = BaseException()
+"""Stands for the cancellation of a caller outside trio."""
 
 
 @define
@@ -28,3 +40,30 @@ class Counters:
     """Transfers without a confirmation; each is repeated."""
     leader_changes: int = 0
     """Announcements of a different leader than before."""
+
+
+@define
+class CallMeter:
+    """A histogram of the calls of `do` or of `read` that have ended, and their errors."""
+
+    buckets: list[int] = field(factory=lambda: [0] * (len(LATENCY_BOUNDS) + 1))
+    seconds: float = 0.0
+    errors: dict[str, int] = field(factory=dict)
+    """By name: that of our own error, `CommandFailed`, `Cancelled`, or `Other`."""
+
+    def record(self, began: float, error: BaseException | None = None) -> None:
+        """Count a call that began at this time of trio's clock."""
+        seconds = trio.current_time() - began
+        self.buckets[bisect_left(LATENCY_BOUNDS, seconds)] += 1
+        self.seconds += seconds
+        if error is not None:
+            name = _name_of(error)
+            self.errors[name] = self.errors.get(name, 0) + 1
+
+
+def _name_of(error: BaseException) -> str:
+    if not isinstance(error, Exception):
+        return "Cancelled"
+    if isinstance(error, CommandFailed):  # its class has the name of the application's exception
+        return "CommandFailed"
+    return type(error).__name__ if isinstance(error, QuorumError) else "Other"

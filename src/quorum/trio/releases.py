@@ -40,6 +40,18 @@ def may_put_in_force(server: Server, *, founding: bool) -> bool:
     return server.is_leader and all_answered and not statistics.other_releases
 
 
+def encode_at_once(
+    machine: Replicated[Any], *call: *tuple[Path, Command, Sequence[Any], Mapping[str, Any]]
+) -> bytes | None:
+    """Return `Replicated.encode_call`; None if the machine may be outdated."""
+    try:
+        schema, encoded = machine.schema, machine.encode_call(*call)
+    except NotUpgraded:
+        return None
+    is_valid = schema is not None and schema is machine.schema  # a thread may apply meanwhile
+    return encoded if is_valid else None
+
+
 async def encode_call(
     machine: Replicated[Any],
     read_barrier: Callable[[], Awaitable[object]],
@@ -50,10 +62,8 @@ async def encode_call(
     A server that lags, or has just restarted, may not know the release in force. The first command
     of a new cluster waits until that has switched to the newest version.
     """
-    with suppress(NotUpgraded):
-        schema, encoded = machine.schema, machine.encode_call(*call)
-        if schema is not None and schema is machine.schema:  # a thread may apply meanwhile
-            return encoded
+    if encoded := encode_at_once(machine, *call):
+        return encoded
     await read_barrier()
     deadline = trio.current_time() + WAIT_SECONDS
     while trio.current_time() < deadline:

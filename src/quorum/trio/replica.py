@@ -19,22 +19,23 @@ from trio import current_time, move_on_at
 
 from quorum.config import Config, tuned
 from quorum.core.messages import Index, NodeId
-from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped, Unavailable
+from quorum.errors import ConfigError, StateDiffers, Stopped, Unavailable
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
+from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
-from quorum.objects.failures import as_own_type
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.pending.futures import differs
 from quorum.storage import Storage
+from quorum.trio.batches import Batch, Batches, Call
 from quorum.trio.expiry import expire_while_leading
-from quorum.trio.releases import encode_call, put_in_force
+from quorum.trio.releases import encode_at_once, encode_call, put_in_force
 from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, indeterminate, retry
-from quorum.trio.server import Server, open_server, watch_turn
+from quorum.trio.server import Server, call_meters, open_server, watch_turn
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims, open_claims
 from quorumkit.nursery import background_tasks
@@ -103,23 +104,15 @@ class Replica(Generic[S]):
             Stopped: the server here has stopped; the text gives the outcome.
 
         """
-        machine = self._session.machine
-        known = machine.find(self._path, command)
-        session, patient, waited = self._session, self._patient, 0.0
+        return await self._write(command, args, kwargs).result()
 
-        async def catch_up() -> None:
-            nonlocal waited
-            began = current_time()
-            await session.read_barrier(patient=patient)
-            waited = current_time() - began
-
-        request = await encode_call(machine, catch_up, self._path, known, args, kwargs)
-        try:
-            answer = await session.propose(request, patient=patient, waited=waited)
-        except CommandFailed as failed:
-            raise as_own_type(failed) from None
-        result: R = known.decode_result(answer)
-        return result
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
+        session = self._session
+        known = session.machine.find(self._path, command)
+        call = self._path, known, args, kwargs
+        batches = session.patient_writes if self._patient else session.writes
+        request = encode_at_once(session.machine, *call) or call
+        return Call(batches, known.decode_result, request, known)
 
     async def do_or_undo(
         self,
@@ -144,22 +137,36 @@ class Replica(Generic[S]):
         the object. Its result is copied, so changes to it do not reach the object. Raises
         `Unavailable` if there is no result in time, and `Stopped`.
         """
+        if not self._in_thread:
+            return await self._read(question, args, kwargs).result()
+        meter, began = self._session.reads.meter, current_time()
+        try:
+            result = await self._read_in_thread(partial(self.look, question, *args, **kwargs))
+        except BaseException as error:
+            meter.record(began, error)
+            raise
+        meter.record(began)
+        return result
+
+    async def _read_in_thread(self, look: Callable[[], Awaitable[R]]) -> R:
         session, began = self._session, current_time()
         await session.read_barrier()
-        if not session.machine.in_thread:
-            return self._ask(question, args, kwargs)
         with move_on_at(began + session.timeout):
-            return await session.ask(partial(self.look, question, *args, **kwargs), began)
+            return await session.ask(look, began)
         raise Unavailable(
             f"the read had no result within {session.timeout:g} s, nothing was written: if its "
             f"query is so slow, raise the `timeout` of `open_replica`"
         )
 
+    def _read(self, question: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
+        """Return the call for a machine without a thread. With one, each query needs a task."""
+        return Call(self._session.reads, lambda _: self._ask(question, args, kwargs))
+
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Like `peek`, but outside the event loop if the object is `in_thread` or a `Database`."""
-        if not self._session.machine.in_thread:
+        if not self._in_thread:
             return self._ask(question, args, kwargs)
         return await self.server.look(partial(self._ask, question, args, kwargs))
 
@@ -212,6 +219,10 @@ class Replica(Generic[S]):
         return Claim(self._session.claims, partial(act, patient), partial(undo, patient))
 
     @property
+    def _in_thread(self) -> bool:
+        return self._session.machine.in_thread
+
+    @property
     def _state(self) -> Any:
         return part_of(self._session.machine.state, self._path)
 
@@ -250,15 +261,37 @@ class LocalClient:
         machine: Replicated[Any],
         random: Random,
         claims: Claims,
+        bytes_max: int,
     ) -> None:
         self.server, self.machine, self.claims = server, machine, claims
         self._random = random
         self.timeout = claims.timeout
         self._session = LazySession(self._attempt, random, claims.timeout)
+        batches = partial(Batches, claims.nursery, closed=_stopped, bytes_max=bytes_max)
+        writes = partial(batches, meter=call_meters(server)["do"], writes=True)
+        self.writes = writes(partial(self._write, patient=False))
+        self.patient_writes = writes(partial(self._write, patient=True))
+        self.reads = batches(self._read, meter=call_meters(server)["read"], writes=False)
 
-    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
-        """Have a command applied once, and return its result; see `Session.propose`."""
-        return await self._session.propose(command, patient=patient, waited=waited)
+    async def _write(self, batch: Batch, *, patient: bool) -> None:
+        first, waited = batch.calls[0], batch.waited
+
+        async def catch_up() -> None:
+            nonlocal waited
+            await self.read_barrier(patient=patient)
+            waited = batch.waited
+
+        async def attempt(header: bytes) -> Any:
+            return await self._attempt(header + join_calls(batch.requests()))
+
+        if type(first.request) is not bytes:
+            first.request = await encode_call(self.machine, catch_up, *first.request)
+        answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
+        batch.settle(enumerate(answer if len(batch.calls) > 1 else [answer]))
+
+    async def _read(self, batch: Batch) -> None:
+        await self.read_barrier()
+        batch.settle(enumerate([b""] * len(batch.calls)))
 
     async def read_barrier(self, *, patient: bool = False) -> None:
         """Wait until the local state machine has applied all commands that have completed."""
@@ -293,15 +326,12 @@ def _stopped_is_final() -> Iterator[None]:
     except StateDiffers:
         raise FinalError(_differs) from None
     except Stopped as error:
-        kind = type(error)
+        raise FinalError(partial(_stopped, kind=type(error))) from None
 
-        def make_error(in_doubt: bool) -> Stopped:  # noqa: FBT001 - see FinalError
-            fate = (
-                "the request may have happened, or may yet" if in_doubt else "nothing was written"
-            )
-            return kind(f"this server has stopped; {fate}: ask another one")
 
-        raise FinalError(make_error) from None
+def _stopped(in_doubt: bool, kind: type[Stopped] = Stopped) -> Stopped:  # noqa: FBT001 - see FinalError
+    fate = "the request may have happened, or may yet" if in_doubt else "nothing was written"
+    return kind(f"this server has stopped; {fate}: ask another one")
 
 
 @asynccontextmanager
@@ -329,9 +359,10 @@ async def open_replica(
 
     """
     timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout
+    bytes_max = config.command_bytes_max - HEADER_BYTES
     sessions = with_sessions(
         state,
-        call_bytes_max=config.command_bytes_max - HEADER_BYTES,
+        call_bytes_max=bytes_max,
         window_max=WINDOW_MAX,
         result_bytes_max=RESULT_BYTES_MAX,
     )
@@ -357,7 +388,7 @@ async def open_replica(
         background_tasks() as nursery,
         open_claims(timeout) as claims,
     ):
-        session = LocalClient(server, machine, random or Random(), claims)
+        session = LocalClient(server, machine, random or Random(), claims, bytes_max)
         nursery.start_soon(put_in_force, server, machine)
         machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:

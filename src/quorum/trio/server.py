@@ -6,7 +6,7 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from logging import WARNING
 from math import inf
@@ -35,7 +35,7 @@ from quorum.pending.futures import stopped
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
-from quorum.trio.counters import Counters
+from quorum.trio.counters import CallMeter, Counters
 from quorum.trio.futures import Waiter
 from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
@@ -62,6 +62,7 @@ class Server:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._pending = loop.pending
+        self._meters = {"do": CallMeter(), "read": CallMeter()}
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
         """Lets a layer that manages the members add what only it knows to `statistics`."""
         self.before_proposal: Callable[[bytes], None] | None = None
@@ -387,6 +388,11 @@ def _exchanged(
             addresses[new] = address
     wanted = Members(voters, (), learners, addresses.items(), joining & learners)
     return attrs.evolve(wanted, replacing=replacing.items())
+
+
+def call_meters(server: Server) -> Mapping[str, CallMeter]:
+    """Return the meters for `do` and `read`, of this process and of the server's clients."""
+    return server._meters  # noqa: SLF001 - not a part of the public interface
 
 
 def watch_turn(server: Server) -> AbstractAsyncContextManager[None]:

@@ -100,6 +100,11 @@ class Session:
             Indeterminate: the timeout has passed, and it may have been applied, or may yet be.
 
         """
+        return await self._propose_via(self._propose, command, patient=patient, waited=waited)
+
+    async def _propose_via(
+        self, propose: Propose, command: bytes, *, patient: bool, waited: float
+    ) -> Any:
         while not self.id:
             try:
                 waited = await self._begin(waited)
@@ -124,9 +129,8 @@ class Session:
         self._in_flight[sequence] = None
 
         async def attempt() -> Any:
-            return await self._send(
-                command_request(self.id, sequence, self._lowest_in_flight, command)
-            )
+            request = command_request(self.id, sequence, self._lowest_in_flight, command)
+            return await self._send(propose, request)
 
         try:
             return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
@@ -195,13 +199,13 @@ class Session:
                     f"machine must be wrapped in quorum.Sessions"
                 )
 
-    async def _send(self, request: bytes) -> Any:
+    async def _send(self, propose: Propose, request: bytes) -> Any:
         """Send a request once. An answer proves that the session was open when it was sent."""
         if self.expired:
             raise FinalError(self._make_expired)
         sent = trio.current_time()
         try:
-            result = await self._propose(request)
+            result = await propose(request)
         except SessionExpired:
             self.expired = True
             raise FinalError(self._make_expired) from None
@@ -236,7 +240,8 @@ class Session:
                 continue
             try:
                 with trio.move_on_after(self.ttl / 3):  # a server that is cut off may not answer
-                    await self._send(keep_alive_request(self.id, self._lowest_in_flight))
+                    request = keep_alive_request(self.id, self._lowest_in_flight)
+                    await self._send(self._propose, request)
                     attempts = pauses(self._random)
             except FinalError:
                 return
@@ -319,17 +324,30 @@ class LazySession:
     """A session that is opened for the first command, and again after it has ended."""
 
     def __init__(self, propose: Propose, random: Random, timeout: float) -> None:
+        self._propose = propose
         self._make = partial(Session, propose, 0, random, timeout)
         self._session = self._make()
 
-    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
-        """See `Session.propose`. If a session ends with the command in doubt: `Indeterminate`."""
+    async def propose(
+        self,
+        command: bytes,
+        *,
+        patient: bool = False,
+        waited: float = 0.0,
+        via: Propose | None = None,
+    ) -> Any:
+        """See `Session.propose`. If a session ends with the command in doubt: `Indeterminate`.
+
+        `via` makes the attempts of this command. A batch appends its calls there.
+        """
         began = trio.current_time() - waited
         while True:
             if self._session.is_stale:
                 self._session = self._make()
             try:
-                return await self._session.propose(command, patient=patient, waited=waited)
+                return await self._session._propose_via(  # noqa: SLF001 - of the same module
+                    via or self._propose, command, patient=patient, waited=waited
+                )
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise Indeterminate(str(expired)) from expired

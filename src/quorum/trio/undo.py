@@ -39,16 +39,17 @@ class Claims:
         self.room = trio.Semaphore(CLAIMS_MAX)
         self.on_unseen_recovery: Callable[[], None] = lambda: None
         """Is called if a task got `ClusterRecovered` after its caller had left."""
-        self._nursery = nursery
+        self.nursery = nursery
+        """It also runs the batches of calls, so that an undo can be sent until the end."""
         self._running = 0
         self._idle = trio.lowlevel.ParkingLot()
 
     def start(self, work: Callable[[], Awaitable[None]]) -> bool:
         """Start a task. Return False if the replica or the client is closed."""
-        is_open = not self._nursery.cancel_scope.cancel_called
+        is_open = not self.nursery.cancel_scope.cancel_called
         if is_open:
             self._running += 1
-            self._nursery.start_soon(self._run, work)
+            self.nursery.start_soon(self._run, work)
         return is_open
 
     async def finish(self) -> None:

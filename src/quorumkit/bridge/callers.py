@@ -7,17 +7,18 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial, update_wrapper
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeAlias, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
 import trio
 from outcome import Error, Maybe, Value
 
-from quorumkit.bridge.portal import Ended, Portal, Reply, Start, interrupted
+from quorumkit.bridge.portal import Cancellable, Ended, Portal, Reply, Start, interrupted
 from quorumkit.leased import Leased
 
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 W = TypeVar("W")
 
 MakeError: TypeAlias = Callable[[Ended], Exception]
@@ -110,6 +111,47 @@ async def _run(
         portal.refuse(interrupted(writes=writes), reply)
         raise
     reply(result)
+
+
+class Startable(Cancellable, Protocol[T_co]):
+    """A call that needs no task of its own, which would cost more than the rest of it."""
+
+    def start(self, reply: Reply[T_co]) -> None:
+        """Raise an error, or call `reply` later unless the call is cancelled."""
+
+
+class Submission(Generic[T]):
+    """Makes and starts a call in the trio thread. It ends as if it were a task of the portal."""
+
+    _call: Startable[T] | None = None
+    _reply: Reply[T] | None = None
+    _is_cancelled = False
+
+    def __init__(self, portal: Portal, make: Callable[[], Startable[T]], *, writes: bool) -> None:
+        self._portal, self._make, self._writes = portal, make, writes
+
+    def start(self, reply: Reply[T]) -> None:
+        """See `Start`."""
+        if self._is_cancelled:
+            raise interrupted(writes=False)
+        call = self._make()
+        call.start(self._end)
+        self._call, self._reply = call, reply
+
+    def cancel(self) -> None:
+        """Cancel the call, also if it is started only later."""
+        self._is_cancelled = True
+        if self._call is not None:
+            self._call.cancel()
+            self._end(Error(interrupted(writes=self._writes)))
+
+    def _end(self, result: Maybe[T]) -> None:
+        assert self._reply is not None
+        self._call = None
+        if isinstance(result, Error) and self._portal.ended:
+            self._portal.refuse(interrupted(writes=self._writes), self._reply)
+        else:
+            self._reply(result)
 
 
 def immediate(function: Callable[[], T]) -> Start[T]:

@@ -18,6 +18,8 @@ from quorumkit.bridge.callers import (
     Facade,
     MakeError,
     NextItem,
+    Startable,
+    Submission,
     mark_use,
 )
 from quorumkit.bridge.opening import OPEN
@@ -51,6 +53,15 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             return await self.wait(self._as_task(function, scope, writes=writes))
         except asyncio.CancelledError:
             self.portal.cancel(scope)
+            raise
+
+    async def submit(self, make: Callable[[], Startable[T]], *, writes: bool = True) -> T:
+        """Like `run`, for a call without a task. `make` runs in the trio thread."""
+        submission = Submission(self.portal, make, writes=writes)
+        try:
+            return self._unwrap(await self._start(submission.start))
+        except asyncio.CancelledError:
+            self.portal.cancel(submission)
             raise
 
     def enter(self, manager: AbstractAsyncContextManager[T]) -> AsyncioContext[T]:

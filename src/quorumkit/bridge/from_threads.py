@@ -26,10 +26,12 @@ from quorumkit.bridge.callers import (
     Facade,
     MakeError,
     NextItem,
+    Startable,
+    Submission,
     mark_use,
 )
 from quorumkit.bridge.opening import Opening
-from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
+from quorumkit.bridge.portal import Cancellable, Portal, Start, open_portal, with_portal
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
 from quorumkit.system import acquire, require_real_threads
 
@@ -93,9 +95,7 @@ class ThreadCallers(Callers[Sleeper]):
         self._chain = WakeChain(portal)
         self._spare: deque[Sleeper] = deque(maxlen=SPARE_SLEEPERS_MAX)
 
-    def wait(
-        self, start: Start[T], scope: trio.CancelScope | None = None, *, writes: bool = True
-    ) -> T:
+    def wait(self, start: Start[T], scope: Cancellable | None = None, *, writes: bool = True) -> T:
         """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
         if (thread := get_ident()) == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
@@ -128,6 +128,11 @@ class ThreadCallers(Callers[Sleeper]):
         """Run an async function as a trio task, and return its result."""
         scope = trio.CancelScope()
         return self.wait(self._as_task(function, scope, writes=writes), scope, writes=writes)
+
+    def submit(self, make: Callable[[], Startable[T]], *, writes: bool = True) -> T:
+        """Like `run`, for a call without a task. `make` runs in the trio thread."""
+        submission = Submission(self.portal, make, writes=writes)
+        return self.wait(submission.start, submission, writes=writes)
 
     @contextmanager
     def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:

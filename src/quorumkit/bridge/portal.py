@@ -16,7 +16,7 @@ from contextlib import (
 )
 from os import getpid
 from threading import Event, Lock, Thread, get_ident
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 import trio
 from outcome import Error, Maybe
@@ -37,6 +37,13 @@ PROBE_SECONDS: Final = 0.05
 """The time after which an idle thread of trio that has not begun its job counts as lost."""
 
 _FIRST_PROCESS: Final = getpid()
+
+
+class Cancellable(Protocol):
+    """A cancel scope of trio, or a call without a task."""
+
+    def cancel(self) -> None:
+        """End it, because its caller has given up."""
 
 
 class Ended(Exception):
@@ -123,7 +130,7 @@ class Portal:
             self.close(None)
             function()
 
-    def cancel(self, scope: trio.CancelScope) -> None:
+    def cancel(self, scope: Cancellable) -> None:
         """Cancel a scope in the trio thread, also if it is entered only later."""
         if not self.ended:
             with suppress(trio.RunFinishedError):

@@ -183,8 +183,8 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
     await servers.start("a")
     perform, cut = service.Service._perform, []
 
-    async def lossy(self, request, connection):
-        result = await perform(self, request, connection)
+    async def lossy(self, request, *more):
+        result = await perform(self, request, *more)
         if request[0] in ("propose", "change") and request[:4] not in cut:
             cut.append(request[:4])
             raise quorum.ProtocolError("cut by the test")
@@ -222,7 +222,7 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
         with pytest.raises(TypeError, match="has no method"):
             await client.part(lambda app: app.total).read(Counter.get)
         with pytest.raises(TypeError, match="is a command"):
-            await client._calls.attempt("read", encode(App.add, 1), b"", False, b"")
+            await client._calls.attempt("watch", encode(App.add, 1), b"", False, b"")
         for message in (frame(b"text"), protocol.pack(1, "unknown"), protocol.pack(-1, "status")):
             async with await trio.open_tcp_stream("127.0.0.1", servers.ports["a"]) as raw:
                 await (await client_port.introduce(raw, None, "")).send_all(message)

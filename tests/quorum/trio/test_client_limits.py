@@ -11,7 +11,8 @@ import quorum
 from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.net import client_port, connection
 from quorum.net.framing import PREFIX
-from quorum.trio.remote import channel, protocol
+from quorum.trio import batches
+from quorum.trio.remote import answers, channel, protocol
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.trio.test_client import App, Servers
 
@@ -51,6 +52,8 @@ async def test_a_call_while_the_connection_closes_is_repeated(secure, monkeypatc
 async def test_a_full_outbox_drops_no_request_and_no_reply(secure, monkeypatch):
     """Raft repairs such a loss at once, but a client would wait for its whole timeout."""
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 5000)
+    monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 4900)
+    monkeypatch.setattr(answers, "BATCH_BYTES_MAX", 4900)
     leases, line = secure.part(lambda app: app.leases), secure._calls.channel._line
     for call in ((leases.do, Leases.put, "k", "v" * 2000), (leases.read, Leases.get, "k")):
         async with trio.open_nursery() as tasks:

@@ -27,6 +27,7 @@ from quorum.errors import (
 from quorum.net.client_port import introduce, keep_alive
 from quorum.net.connection import Connection
 from quorum.net.tls import Tls
+from quorum.trio.batches import Batch
 from quorum.trio.futures import Waiter
 from quorum.trio.remote import protocol
 from quorum.trio.retry import FinalError
@@ -55,6 +56,8 @@ class _Line:
         self.dialled = trio.Event()
         self.scope = trio.CancelScope()
         self.waiters: dict[int, Waiter] = {}
+        self.batches: dict[int, Batch] = {}
+        """The batches under way, which may be answered in parts."""
         self.reads: set[int] = set()
         """The numbers of the reads under way. The server would stop their queries at the end."""
 
@@ -70,6 +73,15 @@ class _Line:
             return await waiter.wait()
         finally:
             del self.waiters[number]
+
+    def deliver(self, reply: list[Any]) -> None:
+        """Hand over a reply or a part of one, unless its caller was cancelled."""
+        match reply:
+            case [number, protocol.PART, answers]:
+                if batch := self.batches.get(number):
+                    batch.settle(protocol.answers_of(answers, len(batch.calls)))
+            case [number, *_] if number in self.waiters:
+                self.waiters[number].settle(reply)
 
     def close(self, why: str) -> None:
         """End the connection. Its unanswered requests are in doubt."""
@@ -114,8 +126,12 @@ class Channel:
         self._numbers = count(1)
         self._line: _Line | None = None
 
-    async def request(self, view: View, seconds: float, *fields: object) -> Any:
+    async def request(
+        self, view: View, seconds: float, *fields: object, batch: Batch | None = None
+    ) -> Any:
         """Make one attempt with a timeout, and return its result.
+
+        The calls of a `batch` are the last field. They are settled as their answers come.
 
         Raises `Unavailable` if the request had no effect, and `Indeterminate` if that is unknown.
         A query that a server's release does not know is sent to the others. If none knows it, that
@@ -125,7 +141,7 @@ class Channel:
         while True:
             line = self._open_line()
             try:
-                return await self._request(line, view, seconds, fields)
+                return await self._request(line, view, seconds, fields, batch)
             except MachineTooOld as error:
                 refused.add(line.address)
                 if refused.issuperset(self._addresses):
@@ -133,10 +149,13 @@ class Channel:
                 self._leave(line, str(error))
 
     async def _request(
-        self, line: _Line, view: View, seconds: float, fields: tuple[object, ...]
+        self,
+        line: _Line,
+        view: View,
+        seconds: float,
+        fields: tuple[object, ...],
+        batch: Batch | None,
     ) -> Any:
-        number = next(self._numbers)
-        message = protocol.pack(number, *fields)
         deadline = trio.current_time() + seconds
         await trio.lowlevel.checkpoint()
         if not line.dialled.is_set():
@@ -145,8 +164,12 @@ class Channel:
             if not line.dialled.is_set():
                 self._failures[line.address] = f"no answer within {seconds:g} s"
                 raise Unavailable(self._describe_failures())
+        number = next(self._numbers)
+        message = protocol.pack(number, *fields, *([batch.requests()] if batch else ()))
         view.move_to(self._cluster_id)
-        if fields[0] == "read":
+        if batch:
+            line.batches[number] = batch
+        if fields[0] in ("read", "watch"):
             line.reads.add(number)
         try:
             with trio.fail_at(deadline):
@@ -159,9 +182,12 @@ class Channel:
             raise kind(self._describe_failures()) from None
         finally:
             line.reads.discard(number)
+            line.batches.pop(number, None)
             if line is not self._line and not line.reads:
                 line.close("the connection has ended")
         self._failures.clear()
+        if batch:
+            batch.settle(protocol.answers_of(result, len(batch.calls)))
         return result
 
     def learn(self, members: Members) -> None:
@@ -179,7 +205,7 @@ class Channel:
 
     def _open_line(self) -> _Line:
         if self._nursery.cancel_scope.cancel_called:
-            raise FinalError(_closed)
+            raise FinalError(closed)
         if self._line is None:
             self._line = _Line(self._addresses[0], self._names[self._addresses[0]])
             self._addresses.rotate(-1)
@@ -236,8 +262,7 @@ class Channel:
             try:
                 while bodies := await connection.receive():
                     for reply in map(protocol.unpack, bodies):
-                        if reply[0] in line.waiters:  # else its caller was cancelled
-                            line.waiters[reply[0]].settle(reply)
+                        line.deliver(reply)
             finally:
                 line.connection = None  # now, because other tasks run while it is being closed
 
@@ -271,7 +296,8 @@ def _parse_server(text: str) -> tuple[str, str]:
     return address, name or host
 
 
-def _closed(in_doubt: bool) -> Stopped:  # noqa: FBT001 - see FinalError
+def closed(in_doubt: bool) -> Stopped:  # noqa: FBT001 - see FinalError
+    """Return the error for a request of a client that is closed."""
     fate = "the request may have happened, or may yet" if in_doubt else "nothing was written"
     return Stopped(f"this client is closed; {fate}")
 

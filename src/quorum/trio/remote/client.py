@@ -30,12 +30,14 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.net.tls import Tls
-from quorum.objects.commands import Path, command_of
+from quorum.objects.commands import Command, Path, command_of
 from quorum.objects.failures import as_own_type
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
+from quorum.trio.batches import Batch, Batches, Call
+from quorum.trio.counters import CallMeter
 from quorum.trio.remote import protocol
-from quorum.trio.remote.channel import Channel, View
+from quorum.trio.remote.channel import Channel, View, closed
 from quorum.trio.remote.methods import check_query, describe
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.session import LazySession
@@ -82,6 +84,19 @@ class _Calls:
         self.attempt = partial(channel.request, self.view, min(timeout, REPEAT_SECONDS))
         self.retry: Callable[..., Awaitable[Any]] = partial(retry, random=Random(), timeout=timeout)
         self.session = LazySession(partial(self.attempt, "propose"), Random(), timeout)
+        batches = partial(Batches, claims.nursery, closed=closed, meter=CallMeter())
+        self.writes = batches(partial(self._write, patient=False), writes=True)
+        self.patient_writes = batches(partial(self._write, patient=True), writes=True)
+        self.reads = batches(self._read, writes=False)
+
+    async def _write(self, batch: Batch, *, patient: bool) -> None:
+        attempt = partial(self.attempt, "propose", batch=batch)
+        await self.session.propose(b"", via=attempt, patient=patient, waited=batch.waited)
+
+    async def _read(self, batch: Batch) -> None:
+        request = "read", os.urandom(protocol.READ_ID_BYTES)
+        attempt = partial(self.channel.request, self.view, self.timeout, *request, batch=batch)
+        await self.retry(attempt, writes=False, waited=batch.waited)
 
 
 class Client:
@@ -100,18 +115,15 @@ class Client:
         self, command: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Apply a command exactly once, and return its result; see `Replica.do` for the errors."""
+        return await self._write(command, args, kwargs).result()
+
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
         command_of(command)  # raises if it is not marked
-        known = describe(self._calls.root, self._path, command)
+        calls = self._calls
+        known = describe(calls.root, self._path, command)
         request = known.encode_request(self._path, args, kwargs)
-        try:
-            answer = await self._calls.session.propose(request, patient=self._patient)
-        except CommandFailed as failed:
-            raise as_own_type(failed) from None
-        try:
-            result: R = known.client_result(answer)
-        except TypeError as error:
-            raise AppliedWithoutResult(f"{known} was applied, but {error}") from error
-        return result
+        batches = calls.patient_writes if self._patient else calls.writes
+        return Call(batches, partial(_result_of_write, known), request, known)
 
     async def do_or_undo(
         self,
@@ -131,10 +143,13 @@ class Client:
             CommandFailed: the method raised an exception, whose class the error has, too.
 
         """
+        return await self._read(query, args, kwargs).result()
+
+    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
         check_query(query)
-        return await anext(
-            _Watch(self._calls, self._path, query, args, kwargs, view=self._calls.view)
-        )
+        known = describe(self._calls.root, self._path, query)
+        request = known.encode_request(self._path, args, kwargs)
+        return Call(self._calls.reads, known.client_result, request)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
@@ -146,7 +161,7 @@ class Client:
         `ClusterRecovered`, which says that the next result may be older than the last one.
         """
         check_query(query)
-        return _Watch(self._calls, self._path, query, args, kwargs, view=View())
+        return _Watch(self._calls, self._path, query, args, kwargs)
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
@@ -231,6 +246,13 @@ class Client:
         return index
 
 
+def _result_of_write(command: Command, answer: bytes) -> Any:
+    try:
+        return command.client_result(answer)
+    except TypeError as error:
+        raise AppliedWithoutResult(f"{command} was applied, but {error}") from error
+
+
 class _Watch(AsyncIterator[R], Generic[R]):
     """Asks the servers for an answer that differs from the last one (long polling)."""
 
@@ -241,10 +263,8 @@ class _Watch(AsyncIterator[R], Generic[R]):
         query: Callable[..., R],
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
-        *,
-        view: View,
     ) -> None:
-        self._calls, self._view = calls, view
+        self._calls, self._view = calls, View()
         self._query = describe(calls.root, path, query)
         self._request = self._query.encode_request(path, args, kwargs)
         self._seen = b""
@@ -266,7 +286,7 @@ class _Watch(AsyncIterator[R], Generic[R]):
     async def _poll(self) -> Any:
         """Return a new answer or None. Retries do not wait for a change, so the timeout holds."""
         calls, read_id = self._calls, os.urandom(protocol.READ_ID_BYTES)
-        request = ("read", self._request, self._seen)
+        request = ("watch", self._request, self._seen)
         attempt = partial(calls.channel.request, self._view)
         if self._seen:
             try:

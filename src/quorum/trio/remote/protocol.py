@@ -5,6 +5,10 @@
 
 The reply for `CommandFailed` has its details as a fourth value.
 
+A batch of calls is answered by a list of `[position, answer]`. Some of these may come before the
+reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
+number, or None if the call was left out and must be repeated alone.
+
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
 With it, both ends offer their versions (`quorumkit.versions`). Later releases may add values:
 
@@ -14,6 +18,7 @@ With it, both ends offer their versions (`quorumkit.versions`). Later releases m
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -33,6 +38,8 @@ read barrier again, so a client notices a server that is cut off from the majori
 
 READ_ID_BYTES: Final = 16
 """The size of the random ID by which a server recognizes the repetition of a read."""
+
+PART: Final = "part"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     kind.__name__: kind
@@ -80,14 +87,19 @@ def unpack(body: bytes) -> list[Any]:
 
 
 def pack_error(number: int, error: Exception) -> bytes:
-    """Return the reply to a request that failed. After an unexpected error it is in doubt."""
+    """Return the reply to a request that failed."""
+    return pack(number, *fields_of(error))
+
+
+def fields_of(error: Exception) -> list[Any]:
+    """Encode an error. After an unexpected one the request is in doubt."""
     if isinstance(error, errors.ServerRemoved):
         error = errors.Unavailable(str(error))
     names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
     text = str(error)[:4096].encode(errors="replace").decode()
     if isinstance(error, errors.CommandFailed):
-        return pack(number, "CommandFailed", text, error.details)
-    return pack(number, next(names, "Indeterminate"), text)
+        return ["CommandFailed", text, error.details]
+    return [next(names, "Indeterminate"), text]
 
 
 def result_of(reply: list[Any]) -> Any:
@@ -95,12 +107,27 @@ def result_of(reply: list[Any]) -> Any:
     match reply:
         case [_, None, result]:
             return result
-        case [_, "CommandFailed", str(text), bytes(details)]:
-            raise errors.CommandFailed(text, details=details)
-        case [_, str(name), str(text)] if name in _ERRORS:
-            raise _ERRORS[name](text)
         case _:
-            raise errors.Indeterminate("the reply is malformed; the request may have happened")
+            raise _error_of(reply[1:])
+
+
+def answers_of(answers: object, count: int) -> Iterator[tuple[int, bytes | Exception | None]]:
+    """Decode the answers to a batch of so many calls. Leave out what belongs to no call."""
+    for pair in answers if type(answers) is list else ():
+        match pair:
+            case [int(position), answer] if 0 <= position < count:
+                is_error = answer is not None and type(answer) is not bytes
+                yield position, _error_of(answer) if is_error else answer
+
+
+def _error_of(fields: object) -> Exception:
+    match fields:
+        case ["CommandFailed", str(text), bytes(details)]:
+            return errors.CommandFailed(text, details=details)
+        case [str(name), str(text)] if name in _ERRORS:
+            return _ERRORS[name](text)
+        case _:
+            return errors.Indeterminate("the reply is malformed; the request may have happened")
 
 
 def agree(*, client: Versions, server: Versions) -> int:

@@ -26,17 +26,22 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
+from quorum.machine.state_machine import Failed, Results, WithoutResult, error_of
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
 from quorum.net.tcp import TcpLinks
+from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
+from quorum.objects.commands import Command, Path
 from quorum.objects.failures import details_of
 from quorum.objects.replicated_object import Replicated, part_of
 from quorum.objects.tuples import dumps_with_tuples
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorum.trio.releases import encode_call
+from quorum.trio.batches import BATCH_CALLS_MAX
+from quorum.trio.releases import encode_at_once, encode_call
 from quorum.trio.remote import protocol
+from quorum.trio.remote.answers import Answers
 from quorum.trio.remote.methods import find_query
-from quorum.trio.server import Server, open_current_snapshot, watch_turn
+from quorum.trio.server import Server, call_meters, open_current_snapshot, watch_turn
 from quorumkit.bridge.callers import Facade
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
@@ -50,6 +55,9 @@ TASK_BYTES: Final = 8 << 10
 SLOW_SECONDS: Final = 1.0
 """A query that takes longer may have blocked the event loop, and with it the keepalives. Its client
 then gives the connection up, and repeats the read."""
+
+HOLD_SECONDS: Final = 0.01
+"""When the queries of a batch have taken so long, their answers are sent, and other tasks run."""
 
 SLOW_ANSWERS_MAX: Final = 8
 """The answers of such queries that are kept, so that a repetition does not run them again."""
@@ -108,13 +116,16 @@ class Service:
         number, *request = protocol.unpack(body)
         self._request_bytes += len(body) + TASK_BYTES
         try:
-            reply = protocol.pack(number, None, await self._perform(request, connection))
+            reply = protocol.pack(number, None, await self._perform(request, connection, number))
         except ProtocolError:
             raise
         except Exception as error:  # noqa: BLE001 - no request may stop the server
             reply = protocol.pack_error(number, error)
         finally:
             self._request_bytes -= len(body) + TASK_BYTES
+        await self._send(connection, reply)
+
+    async def _send(self, connection: Connection, reply: bytes) -> None:
         self._request_bytes += len(reply) + TASK_BYTES
         try:
             if self._request_bytes > 2 * REQUEST_BYTES_MAX:
@@ -128,18 +139,24 @@ class Service:
         if self._request_bytes > REQUEST_BYTES_MAX:
             raise Overloaded("too many requests of clients are pending; nothing was written")
 
-    async def _perform(self, request: list[Any], connection: Connection) -> Any:
+    async def _perform(self, request: list[Any], connection: Connection, number: int) -> Any:
         self._check_memory()
         server = self._server
         match request:
             case ["hello", int(oldest), int(newest), *_]:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
                 return [*protocol.VERSIONS, self._members()]
-            case ["propose", bytes(envelope)]:
-                return await server.propose(await self._validated(envelope))
-            case ["read", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
+            case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
+                return await server.propose(envelope)
+            case ["propose" | "read" as kind, bytes(header), list(calls)] if _is_batch(calls):
+                meter = call_meters(server)["read" if kind == "read" else "do"]
+                answers = Answers(number, partial(self._send, connection), meter)
+                with answers.counting_failure(calls):
+                    await (self._read if kind == "read" else self._write)(header, calls, answers)
+                return answers.rest
+            case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
                 seconds = protocol.POLL_SECONDS if wait else 0.0
-                return await self._read(query, seen, seconds, read_id)
+                return await self._watch(query, seen, seconds, read_id)
             case ["status"]:
                 await server.read_barrier()
                 return server.leader, server.term, self._members()
@@ -169,21 +186,115 @@ class Service:
             raise TypeError("this server has no replicated object; nothing was written")
         return self._replicated
 
-    async def _validated(self, envelope: bytes) -> bytes:
-        """Encode a command anew, as `Replica.do` would. An unknown one would stop all servers."""
+    async def _write(self, header: bytes, calls: list[bytes], answers: Answers) -> None:
+        """Propose a batch of commands as one entry."""
+        if len(header) != HEADER_BYTES or parse(header)[0] is not Request.COMMAND:
+            raise ProtocolError("it sent calls without the header of a command")
+        result = await self._server.propose(header + await self._validated(calls))
+        for position, each in enumerate(result if type(result) is Results else [result]):
+            is_error = isinstance(each, Failed | WithoutResult)
+            await answers.add(position, error_of(each) if is_error else each)
+
+    async def _validated(self, calls: list[bytes]) -> bytes:
+        """Encode commands anew, as `Replica.do` would. An unknown one would stop all servers.
+
+        A call that would delay or fail the others becomes a gap. The client repeats it alone.
+        """
         machine = self._machine
-        if parse(envelope)[0] is not Request.COMMAND:
-            return envelope
-        name, plain, schema, is_untyped = _decode_call(envelope[HEADER_BYTES:])
-        path, command = machine.find_by_name(name)
+        if len(calls) == 1:
+            return await encode_call(machine, self._server.read_barrier, *self._command(calls[0]))
+        room = machine.call_bytes_max - len(calls) * CALL_OVERHEAD_BYTES
+        encoded, has_moment = [GAP] * len(calls), False
+        for position, call in enumerate(calls):
+            try:
+                path, command, args, kwargs = self._command(call)
+                own = encode_at_once(machine, path, command, args, kwargs)
+            except (TypeError, ValueError):
+                continue
+            takes_moment = command.moment is not None
+            if own and len(own) <= room and not (takes_moment and has_moment):
+                encoded[position] = own
+                room, has_moment = room - len(own), has_moment or takes_moment
+        return join_calls(encoded)
+
+    def _command(self, call: bytes) -> tuple[Path, Command, tuple[()], dict[str, Any]]:
+        name, plain, schema, is_untyped = _decode_call(call)
+        path, command = self._machine.find_by_name(name)
         if is_untyped:
             command.check_untyped_client()
-        arguments = _convert(name, partial(command.client_arguments, plain, schema))
-        call = await encode_call(machine, self._server.read_barrier, path, command, (), arguments)
-        return envelope[:HEADER_BYTES] + call
+        return path, command, (), _convert(name, partial(command.client_arguments, plain, schema))
 
-    async def _read(self, call: bytes, seen: bytes, seconds: float, read_id: bytes) -> bytes | None:
+    async def _read(self, read_id: bytes, calls: list[bytes], answers: Answers) -> None:
+        """Answer a batch of queries after one barrier. In other threads they run side by side."""
+
+        async def answer(position: int, call: bytes) -> None:
+            result: bytes | Exception | None = None
+            try:
+                result = await self._look(self._query(call), b"%s%d" % (read_id, position))
+            except (CommandFailed, TypeError, ValueError) as error:
+                result = error
+            except Exception:  # another attempt, or another server, may have an answer
+                if len(calls) == 1:
+                    raise
+            await answers.add(position, result)
+
+        async def answer_at_once(position: int, call: bytes) -> None:
+            self._request_bytes += TASK_BYTES
+            try:
+                await answer(position, call)
+                await answers.flush()
+            finally:
+                self._request_bytes -= TASK_BYTES
+
+        await self._server.read_barrier()
+        asked = [(position, call) for position, call in enumerate(calls) if call != GAP]
+        if self._machine.in_thread and len(calls) > 1:
+            try:
+                async with trio.open_nursery() as nursery:
+                    for each in asked:
+                        nursery.start_soon(answer_at_once, *each)
+            except* ProtocolError as errors:
+                raise errors.exceptions[0] from None
+            return
+        began = trio.current_time()
+        for each in asked:
+            if trio.current_time() - began > HOLD_SECONDS:
+                await answers.flush()
+                await trio.lowlevel.checkpoint()
+                began = trio.current_time()
+            await answer(*each)
+
+    async def _look(self, ask: Callable[[Any], bytes], read_id: bytes) -> bytes:
+        """Run a query, unless this is the repetition of a slow one."""
+        if (kept := self._slow_answers.get(read_id)) is not None:
+            return kept
+        self._check_memory()  # one entry or one barrier wakes many readers
+        began = perf_counter()
+        answer = await self._server.look(partial(self._machine.look, ask))
+        if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
+            self._keep_answer(read_id, answer)
+        return answer
+
+    async def _watch(self, call: bytes, seen: bytes, seconds: float, read_id: bytes) -> Any:
         """Return the query's answer once its digest is not `seen`; None after `seconds`."""
+        ask = self._query(call)
+        await self._server.read_barrier()
+        deadline = trio.current_time() + seconds
+        while True:
+            async with watch_turn(self._server) if seconds else nullcontext():
+                index = self._server.applied_index
+                answer = await self._look(ask, read_id)
+            if protocol.digest(answer) != seen:
+                return answer
+            self._slow_answers.pop(read_id, None)
+            del answer  # or each waiting watcher would keep a copy that no limit counts
+            with trio.move_on_at(deadline) as patience:
+                await self._server.wait_applied(index + 1)
+            if patience.cancelled_caught:
+                return None
+
+    def _query(self, call: bytes) -> Callable[[Any], bytes]:
+        """Return the function of the state that answers a client's query."""
         name, plain, schema, is_untyped = _decode_call(call)
         path, query = find_query(self._machine, name)
         if is_untyped:
@@ -198,24 +309,7 @@ class Service:
                 raise CommandFailed(reason, details=details_of(error)) from error
             return dumps_with_tuples(query.plain_result(result))
 
-        await self._server.read_barrier()
-        if (kept := self._slow_answers.get(read_id)) is not None:
-            return kept
-        deadline = trio.current_time() + seconds
-        while True:
-            self._check_memory()  # one entry or one barrier wakes many readers
-            async with watch_turn(self._server) if seconds else nullcontext():
-                index, began = self._server.applied_index, perf_counter()
-                answer = await self._server.look(partial(self._machine.look, ask))
-            if protocol.digest(answer) != seen:
-                if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
-                    self._keep_answer(read_id, answer)
-                return answer
-            del answer  # or each waiting watcher would keep a copy that no limit counts
-            with trio.move_on_at(deadline) as patience:
-                await self._server.wait_applied(index + 1)
-            if patience.cancelled_caught:
-                return None
+        return ask
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
         """Keep an answer for a repetition of its read. It is linearizable for that one, too."""
@@ -264,6 +358,10 @@ class Service:
         if not old:
             return await server.add_member(new, address)
         return await server.replace_member(old, new, address)
+
+
+def _is_batch(calls: list[Any]) -> bool:
+    return len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
 
 
 def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None, bool]:

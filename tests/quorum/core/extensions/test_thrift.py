@@ -105,7 +105,7 @@ def test_a_follower_with_callers_is_not_deferred(make_group, reads):
         group.propose(deferred, b"y")
     group.settle()
 
-    assert len(group.applied[deferred]) == 6
+    assert len(group.applied[deferred]) == 7 - reads
     assert write(group) == {"b", "c"}
 
 

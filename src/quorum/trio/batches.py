@@ -1,0 +1,270 @@
+"""Calls of `do` or `read` that arrive together share one task, one request and one log entry.
+
+A batch takes calls until its task begins, which is in the next turn of the event loop. So no call
+waits for others to come, and all calls of a batch have the same deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import Context
+from copy import copy
+from math import inf
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+from outcome import Error, Maybe, Value
+from trio.lowlevel import Abort, Task, reschedule
+
+from quorum.errors import CommandFailed, Indeterminate
+from quorum.machine.state_machine import Failed, WithoutResult, error_of
+from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
+from quorum.objects.commands import Command
+from quorum.objects.failures import as_own_type
+from quorum.trio.counters import CANCELLED, CallMeter
+from quorumkit.bridge.portal import Reply
+
+R = TypeVar("R")
+
+BATCH_CALLS_MAX: Final = 256
+"""The calls in one batch. Nothing else runs on a server while it applies them."""
+
+BATCH_BYTES_MAX: Final = 256 << 10
+"""The size of the calls in one batch, and of the answers in one reply. A larger one is alone."""
+
+
+class Call(Generic[R]):
+    """One call. A task of trio awaits its `result`, and other callers `start` it with a reply."""
+
+    is_over = False
+    """True if it has an outcome, or was cancelled."""
+    batch: Batch
+    _task: Task | None = None
+    _reply: Reply[R] | None = None
+    _outcome: Maybe[Any]
+
+    def __init__(
+        self,
+        batches: Batches,
+        finish: Callable[[Any], R],
+        request: Any = GAP,
+        command: Command | None = None,
+    ) -> None:
+        """`finish` makes the result from the answer. A `request` that is not bytes stays alone."""
+        self._batches, self._finish, self.request = batches, finish, request
+        self.takes_moment = command is not None and command.moment is not None
+        self.is_alone = type(request) is not bytes or (command is not None and command.is_alone)
+
+    async def result(self) -> R:
+        """Make the call, and return its result. A lone caller performs its batch itself."""
+        batches, began = self._batches, trio.current_time()
+        try:
+            if batches.is_idle:
+                await trio.lowlevel.checkpoint_if_cancelled()
+                await batches.perform(Batch(batches, self))
+                answer = self._outcome.unwrap()
+            else:
+                self._task = trio.lowlevel.current_task()
+                batches.add(self)
+                answer = await trio.lowlevel.wait_task_rescheduled(self._abort)
+            result = self._finish(answer)
+        except BaseException as error:
+            batches.meter.record(began, error)
+            raise
+        batches.meter.record(began)
+        return result
+
+    def start(self, reply: Reply[R]) -> None:
+        """Make the call. Unless it is cancelled, `reply` gets its result or its error."""
+        self._reply = reply
+        self._batches.add(self)
+
+    def cancel(self) -> None:
+        """Leave the call out of all further attempts. The last one of a batch ends its task."""
+        if not self.is_over:
+            self.is_over = True
+            self._batches.drop_if_over(self.batch)
+            if self._reply is not None:
+                self._batches.meter.record(self.batch.began, CANCELLED)
+
+    def end(self, outcome: Maybe[Any]) -> None:
+        """Give the caller an answer or an error, if it still waits."""
+        if self.is_over:
+            return
+        self.is_over, began = True, self.batch.began
+        del self.batch  # a cycle would keep all its calls until the garbage collector runs
+        if self._task is not None:
+            reschedule(self._task, outcome)
+        elif self._reply is None:
+            self._outcome = outcome
+        else:
+            try:
+                outcome = Value(Context().run(self._finish, outcome.unwrap()))
+            except Exception as error:  # noqa: BLE001 - raised where the caller waits
+                outcome = Error(error)
+            self._batches.meter.record(began, outcome.error if type(outcome) is Error else None)
+            self._reply(outcome)
+
+    def _abort(self, _: object) -> Abort:
+        self.cancel()
+        return Abort.SUCCEEDED
+
+
+class Batch:
+    """The calls that are sent together."""
+
+    scope: trio.CancelScope
+    """The scope of its task, if it has one of its own."""
+
+    def __init__(self, batches: Batches, first: Call[Any]) -> None:
+        self._batches = batches
+        self.calls, first.batch = [first], self
+        self.began = trio.current_time()
+        """The time from which the timeout of its calls counts."""
+
+    @property
+    def waited(self) -> float:
+        """The seconds of the timeout that have passed."""
+        return trio.current_time() - self.began
+
+    def requests(self) -> list[bytes]:
+        """Return the requests for the next attempt, with a gap for each call that is over."""
+        return [GAP if call.is_over else call.request for call in self.calls]
+
+    def settle(self, answers: Iterable[tuple[int, Any]]) -> None:
+        """End the calls at these positions. None says that one was left out, and must be alone."""
+        for position, answer in answers:
+            call = self.calls[position]
+            if type(answer) is bytes:
+                call.end(Value(answer))
+            elif answer is not None:
+                call.end(Error(_as_raised(answer)))
+            elif not call.is_over and len(self.calls) > 1:
+                self.calls[position] = _MOVED
+                self._batches.repeat_alone(call, self.began)
+
+    def fail(self, error: Exception) -> None:
+        """End the remaining calls. Each gets its own error, or one would collect all tracebacks."""
+        for call in self.calls:
+            if not call.is_over:
+                own = copy(error) if len(self.calls) > 1 else error
+                own.__cause__ = error.__cause__
+                call.end(Error(_as_raised(own)))
+
+
+def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
+    error = answer if isinstance(answer, Exception) else error_of(answer)
+    return as_own_type(error) if isinstance(error, CommandFailed) else error
+
+
+_MOVED: Final[Call[Any]] = Call.__new__(Call)
+_MOVED.is_over = True
+
+
+class Batches:
+    """Collects the calls of one kind, and performs their batches.
+
+    Args:
+        nursery: runs the tasks. Its end fails the remaining calls with the error of `closed`.
+        perform: sends a batch until it has settled all its calls, or raises an error for them.
+        closed: returns an error; its argument is True if the call may have taken effect.
+        meter: counts the calls when they end.
+        writes: False if the calls change nothing.
+        bytes_max: the size limit of a command, which may be below `BATCH_BYTES_MAX`.
+
+    """
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        perform: Callable[[Batch], Awaitable[None]],
+        closed: Callable[[bool], Exception],
+        *,
+        meter: CallMeter,
+        writes: bool,
+        bytes_max: float = inf,
+    ) -> None:
+        self._nursery, self._perform, self._closed = nursery, perform, closed
+        self.meter = meter
+        self._writes, self._bytes_max = writes, bytes_max
+        self._open: Batch | None = None
+        """The batch that takes further calls."""
+        self._room = 0.0
+        self._has_moment = False
+        self._running = 0
+        self._was_alone = True
+
+    @property
+    def is_idle(self) -> bool:
+        """True if calls come one at a time: none is under way, and the last one was alone."""
+        return self._was_alone and not self._running and self._open is None
+
+    def add(self, call: Call[Any]) -> None:
+        """Add a call to the open batch if it fits, or else to a new one.
+
+        A `Moment` has the index of its entry, and is unique. So one call of a batch may take it.
+        """
+        size = inf if call.is_alone else len(call.request) + CALL_OVERHEAD_BYTES
+        batch = self._open
+        if size > BATCH_BYTES_MAX or size > self._bytes_max:
+            self._start(Batch(self, call))
+        elif (
+            batch is None
+            or size > self._room
+            or len(batch.calls) == BATCH_CALLS_MAX
+            or (call.takes_moment and self._has_moment)
+        ):
+            self._open = self._start(Batch(self, call))
+            self._room = min(BATCH_BYTES_MAX, self._bytes_max) - size
+            self._has_moment = call.takes_moment
+        else:
+            batch.calls.append(call)
+            call.batch = batch
+            self._room -= size
+            self._has_moment |= call.takes_moment
+
+    def repeat_alone(self, call: Call[Any], began: float) -> None:
+        """Send a call again, within its timeout."""
+        if self._nursery.cancel_scope.cancel_called:
+            call.end(Error(self._closed(False)))
+        else:
+            self._start(Batch(self, call)).began = began
+
+    def drop_if_over(self, batch: Batch) -> None:
+        """End the task of a batch for which no caller waits any more."""
+        if batch is not self._open and all(call.is_over for call in reversed(batch.calls)):
+            batch.scope.cancel()
+
+    async def perform(self, batch: Batch) -> None:
+        """Send a batch in this task, and end all its calls."""
+        self._was_alone = len(batch.calls) == 1
+        self._running += 1
+        try:
+            await self._perform(batch)
+        except Exception as error:  # noqa: BLE001 - raised where the callers wait
+            batch.fail(error)
+        else:
+            if not all(call.is_over for call in batch.calls):
+                batch.fail(Indeterminate("the reply is incomplete; the request may have happened"))
+        finally:
+            self._running -= 1
+
+    def _start(self, batch: Batch) -> Batch:
+        if self._nursery.cancel_scope.cancel_called:
+            raise self._closed(False)
+        batch.scope = trio.CancelScope()
+        self._nursery.start_soon(self._run, batch)
+        return batch
+
+    async def _run(self, batch: Batch) -> None:
+        if batch is self._open:
+            self._open = None
+        batch.calls = [call for call in batch.calls if not call.is_over]
+        if not batch.calls:
+            return
+        try:
+            with batch.scope:
+                await self.perform(batch)
+        except BaseException:
+            batch.fail(self._closed(self._writes))
+            raise
