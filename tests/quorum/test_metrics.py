@@ -6,15 +6,20 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import attrs
+import pytest
+import trio
 from attrs import evolve
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
+import quorum
 from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
 from quorum.blocking import open_replica
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.trio.counters import Counters
+from tests.quorum.trio.test_batches import Notes
+from tests.quorum.trio.test_slow_calls import parts
 
 
 def samples(registry):
@@ -64,6 +69,32 @@ def test_servers_of_threads_and_asyncio_are_exposed_as_well():
     opening = open_replica("ann", Counter(), storage=MemoryStorage(members=members), links=links)
     with opening as counter, exported(counter.server, registry):
         assert 1 == samples(registry)["quorum_voters", "ann"]
+
+
+async def test_calls_are_counted_with_their_errors_and_times():
+    """Those of clients count too."""
+    address, options = parts()
+    registry = CollectorRegistry()
+    async with (
+        quorum.open_replica("a", Notes(), **options) as replica,
+        quorum.connect(address) as client,
+    ):
+        for notes in (replica, client):
+            await notes.do(Notes.add, 1)
+            await notes.read(Notes.all)
+            with pytest.raises(KeyError):
+                await notes.do(Notes.add, -1)
+        with trio.move_on_after(0):
+            await replica.read(Notes.all)
+        with exported(replica.server, registry):
+            found = samples(registry)
+    assert 4 == found["quorum_call_seconds_count", "a", "do"]
+    assert 3 == found["quorum_call_seconds_bucket", "+Inf", "a", "read"]
+    assert 0 < found["quorum_call_seconds_sum", "a", "do"]
+    assert {key[1:]: count for key, count in found.items() if "call_errors" in key[0]} == {
+        ("CommandFailed", "a", "do"): 2,
+        ("Cancelled", "a", "read"): 1,
+    }
 
 
 async def test_transfers_of_snapshots_are_counted(autojump_clock, cluster):

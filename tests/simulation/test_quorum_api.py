@@ -29,6 +29,8 @@ def test_no_guarantee_is_broken():
 
     assert counts.keys() >= {
         "lock held",
+        "cancelled: add_order",
+        "cancelled: read_orders",
         "old servers return",
         "error: ClusterRecovered",
         "server stopped: MachineFailed",

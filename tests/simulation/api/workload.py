@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 import trio
@@ -53,17 +54,22 @@ class Caller:
             await trio.sleep(world.random.uniform(0, 2 * pause))
             if not world.is_working:
                 return
-            action = world.random.choice(actions)
-            world.calls += 1
-            try:
+            await self.perform(world.random.choice(actions))
+
+    async def perform(self, action: Action, seconds: float = inf) -> None:
+        """Perform an action, and cancel it after so many seconds."""
+        world = self.world
+        world.calls += 1
+        try:
+            with trio.move_on_after(seconds) as scope:
                 await action(self)
-                world.note(f"call: {action.__name__}")
-            except EXPECTED as error:
-                is_passed_on = isinstance(self.shop, Client) and isinstance(error, FAILURES)
-                require(not is_passed_on, "Clients move on", f"{self.name} got {error!r}")
-                world.note(f"error: {type(error).__name__}", f"{action.__name__}: {error}")
-            finally:
-                world.calls -= 1
+            world.note(f"{'cancelled' if scope.cancelled_caught else 'call'}: {action.__name__}")
+        except EXPECTED as error:
+            is_passed_on = isinstance(self.shop, Client) and isinstance(error, FAILURES)
+            require(not is_passed_on, "Clients move on", f"{self.name} got {error!r}")
+            world.note(f"error: {type(error).__name__}", f"{action.__name__}: {error}")
+        finally:
+            world.calls -= 1
 
     async def timed(self, call: Awaitable[Any]) -> Any:
         """Await a call that must end at its timeout."""
@@ -106,6 +112,25 @@ async def read_orders(caller: Caller) -> None:
     orders, known = world.orders, world.orders.longest
     numbers = await caller.timed(caller.shop.read(caller.release.shop.numbers))
     world.orders.saw(numbers, known=known if world.orders is orders else ())
+
+
+async def add_too_late(caller: Caller) -> None:
+    """Append an order in a scope that is cancelled already, so that it must not be sent."""
+    number = next(caller.world.numbers)
+    caller.world.orders.refused.add(number)
+    with trio.move_on_after(0):
+        await caller.shop.do(caller.release.shop.add, caller.release.order(number))
+
+
+async def call_together(caller: Caller) -> None:
+    """Make calls that share batches. Cancel some at once, under way, or between two attempts."""
+    world, random = caller.world, caller.world.random
+    actions = random.choices((add_order, add_order, read_orders, add_too_late), k=5)
+    async with trio.open_nursery() as nursery:
+        for action in actions:
+            soon = random.uniform(0, 8) * world.network.ticks * TICK
+            seconds = random.choice((inf, inf, soon, random.uniform(0, 2)))
+            nursery.start_soon(caller.perform, action, seconds)
 
 
 async def read_last_order(caller: Caller) -> None:
@@ -182,7 +207,7 @@ async def watch_keys(world: World, shop: Any) -> None:
                     world.keys.seen.add((await anext(changes)).key)
 
 
-ORDERS: tuple[Action, ...] = (add_order, add_order, read_orders)
+ORDERS: tuple[Action, ...] = (add_order, call_together, read_orders)
 """The actions of every run."""
 
 EXTRAS: dict[str, tuple[Action, ...]] = {

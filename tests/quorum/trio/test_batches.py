@@ -1,0 +1,360 @@
+"""Calls that arrive together share an entry, and each keeps its own outcome."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
+from functools import partial
+
+import pytest
+import trio
+from attrs import define, evolve, field
+
+import quorum
+from quorum import NOW, Moment, aio, blocking, command, encode
+from quorum.machine import sessions
+from quorum.machine.session_requests import command_request, open_request
+from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
+from quorum.objects.batch_format import GAP, PREFIX, join_calls
+from quorum.objects.replicated_object import with_sessions
+from quorum.testing.cluster import open_cluster
+from quorum.trio import batches
+from quorum.trio.remote import protocol, service
+from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, start
+from tests.quorum.trio.test_slow_calls import MAY_END, Sales, parts, sales
+
+MARK: ContextVar[int] = ContextVar("mark", default=0)
+
+
+@define
+class Notes:
+    numbers: list[int] = field(factory=list)
+
+    @command
+    def add(self, number: int, padding: bytes = b"") -> int:
+        if number < 0:
+            raise KeyError(number)
+        self.numbers.append(number)
+        return number
+
+    @command
+    def make(self, size: int) -> bytes:
+        self.numbers.append(size)
+        return bytes(size)
+
+    @command
+    def token(self, at: Moment = NOW) -> int:
+        return at.index
+
+    @command
+    def mark(self) -> int:
+        MARK.set(MARK.get() + 1)
+        return MARK.get()
+
+    def all(self) -> list[int]:
+        return self.numbers
+
+    def item(self, position: int) -> int:
+        return self.numbers[position]
+
+    def filler(self, size: int) -> bytes:
+        return bytes(size)
+
+
+class Other:
+    """The class of a client that does not fit the server."""
+
+    @command
+    def add(self, text: str) -> int: ...
+
+    @command
+    def token(self) -> int: ...
+
+    def missing(self) -> int: ...
+
+
+async def together(*calls):
+    """Make calls in one turn, and return their results or errors."""
+    outcomes = [None] * len(calls)
+
+    async def make(position, call):
+        try:
+            outcomes[position] = await call[0](*call[1:])
+        except Exception as error:  # noqa: BLE001 - it is the outcome
+            outcomes[position] = error
+
+    async with trio.open_nursery() as nursery:
+        for each in enumerate(calls):
+            nursery.start_soon(make, *each)
+    return outcomes
+
+
+@pytest.fixture(autouse=True)
+def _no_lone_caller(monkeypatch):
+    """Otherwise the first of the calls would go ahead alone."""
+    monkeypatch.setattr(batches.Batches, "is_idle", False)
+
+
+@asynccontextmanager
+async def opened(kind, **settings):
+    """Yield a replica or a client, which has a session, and the server."""
+    address, options = parts()
+    options["config"] = evolve(options["config"], **settings)
+    async with (
+        quorum.open_replica("a", Notes(), **options) as replica,
+        quorum.connect(address) as client,
+    ):
+        notes = replica if kind == "replica" else client
+        await notes.do(Notes.mark)
+        yield notes, replica.server
+
+
+both = pytest.mark.parametrize("kind", ["replica", "client"])
+
+
+@both
+async def test_calls_share_an_entry_and_keep_their_outcomes(kind):
+    async with opened(kind) as (notes, server):
+        before = server.applied_index
+        adds = [(notes.do, Notes.add, number) for number in (1, -1, "text", 2)]
+        one, failed, invalid, *rest = await together(*adds, *[(notes.do, Notes.mark)] * 2)
+        assert server.applied_index == before + 1
+        assert [one, *rest] == [1, 2, 1, 1]
+        assert (isinstance(failed, KeyError), type(invalid)) == (True, TypeError)
+        found, missing = await together((notes.read, Notes.all), (notes.read, Notes.item, 9))
+        assert sorted(found) == [1, 2]
+        assert isinstance(missing, IndexError)
+
+
+@both
+async def test_each_moment_is_unique(kind):
+    async with opened(kind) as (notes, _):
+        assert len(set(await together(*[(notes.do, Notes.token)] * 5))) == 5
+
+
+async def test_a_moment_is_unique_if_the_client_does_not_know_of_it():
+    """A later release may add the parameter."""
+    async with opened("client") as (notes, _):
+        assert len(set(await together(*[(notes.do, Other.token)] * 5))) == 5
+
+
+async def test_a_call_that_the_server_refuses_fails_alone():
+    async with opened("client") as (notes, _):
+        good, bad = await together((notes.do, Notes.add, 1), (notes.do, Other.add, "one"))
+        assert (good, type(bad)) == (1, TypeError)
+        good, bad = await together((notes.read, Notes.all), (notes.read, Other.missing))
+        assert (good, type(bad)) == ([1], TypeError)
+
+
+@both
+async def test_requests_are_limited_in_bytes(kind):
+    """Together they exceed the limit of a command, which only the last exceeds alone."""
+    async with opened(kind, command_bytes_max=10_000) as (notes, _):
+        calls = [(notes.do, Notes.add, number, bytes(4000)) for number in range(6)]
+        *small, large = await together(*calls, (notes.do, Notes.add, 9, bytes(10_000)))
+        assert (small, type(large)) == (list(range(6)), ValueError)
+        assert sorted(await notes.read(Notes.all)) == small
+
+
+@both
+async def test_results_have_their_own_limits(kind, monkeypatch):
+    """Together they fit neither into a reply nor into the limit of one result."""
+    monkeypatch.setattr("quorum.trio.replica.RESULT_BYTES_MAX", 400_000)
+    monkeypatch.setattr(protocol, "BODY_BYTES_MAX", 500_000)
+    sizes = (300_000, 300_000, 200_000, 200_000, 200_000, 1, 600_000)
+    async with opened(kind) as (notes, _):
+        *fitting, large = await together(*[(notes.do, Notes.make, size) for size in sizes])
+        assert tuple(map(len, fitting)) == sizes[:-1]
+        assert isinstance(large, quorum.AppliedWithoutResult)
+        *fitting, large = await together(*[(notes.read, Notes.filler, size) for size in sizes])
+        assert tuple(map(len, fitting)) == sizes[:-1]
+        assert isinstance(large, bytes if kind == "replica" else ValueError)
+
+
+def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatch):
+    """The repetition lacks a cancelled call. Only a result that had no room is lost."""
+    monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 5000)
+    machine, restored = (with_sessions(Notes(), result_bytes_max=2500) for _ in range(2))
+    calls = [encode(Notes.make, size) for size in (2000, 2001, 2002, 1)]
+    first, again = (command_request(1, 1, 1, join_calls(it)) for it in (calls, [GAP, *calls[1:]]))
+    _, results = apply(machine, 1, open_request(), first)
+    restored.restore(snapshot_bytes(machine))
+    (kept,) = apply(restored, 3, again)
+    assert [kept[0], kept[1], type(kept[2]), kept[3]] == [*results[:2], WithoutResult, results[3]]
+    assert restored.machine.state.numbers == [2000, 2001, 2002, 1]
+
+
+@pytest.mark.parametrize("rest", [b"", b"\x80", b"\x81\x01", b"\x01", b"\xff"])
+def test_an_invalid_batch_stops_no_server(rest):
+    assert isinstance(apply(with_sessions(Notes()), 1, PREFIX + rest)[0], Failed)
+
+
+@both
+async def test_a_call_that_is_cancelled_at_once_is_not_sent(kind):
+    async def cancelled(notes):
+        with trio.move_on_after(0):
+            await notes.do(Notes.add, 2)
+
+    async with opened(kind) as (notes, _):
+        await together((notes.do, Notes.add, 1), (cancelled, notes), (notes.do, Notes.add, 3))
+        await cancelled(notes)
+        assert sorted(await notes.read(Notes.all)) == [1, 3]
+
+
+async def test_a_cancelled_call_is_not_repeated_with_its_batch(autojump_clock):
+    """The first attempts find no leader."""
+
+    async def impatient(notes):
+        with trio.move_on_after(1):
+            await notes.do(Notes.add, 2)
+        await trio.sleep(1)
+        cluster.network.heal()
+
+    async with open_cluster(Notes) as cluster:
+        leader = await cluster.leader()
+        notes = next(it for name, it in cluster.replicas.items() if name != leader.id)
+        await notes.do(Notes.mark)
+        cluster.network.isolate(notes.server.id)
+        calls = (notes.do, Notes.add, 1), (impatient, notes), (notes.do, Notes.add, 3)
+        assert await together(*calls) == [1, None, 3]
+        assert sorted(await notes.read(Notes.all)) == [1, 3]
+
+
+async def test_each_call_of_a_batch_gets_its_own_error_at_the_timeout(autojump_clock):
+    async with open_cluster(Notes) as cluster:
+        notes = cluster.replicas[(await cluster.leader()).id]
+        await notes.do(Notes.mark)
+        cluster.network.isolate(notes.server.id)
+        one, other = await together((notes.do, Notes.add, 1), (notes.do, Notes.add, 2))
+        assert type(one) is type(other) is quorum.Indeterminate
+        assert one is not other
+        cluster.network.heal()
+
+
+async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
+    write, lost = service.Service._write, []
+
+    async def lossy(self, header, calls, answers):
+        await write(self, header, calls, answers)
+        if len(calls) > 1 and not lost:
+            lost.append(calls)
+            raise quorum.ProtocolError("cut by the test")
+
+    monkeypatch.setattr(service.Service, "_write", lossy)
+    async with opened("client") as (notes, _):
+        assert await together(*[(notes.do, Notes.add, n) for n in range(3)]) == [0, 1, 2]
+        assert lost
+        assert sorted(await notes.read(Notes.all)) == [0, 1, 2]
+
+
+async def test_a_read_does_not_join_a_barrier_that_is_under_way(autojump_clock):
+    """That barrier may be older than a write that ended before the read began."""
+    async with open_cluster(Notes) as cluster, trio.open_nursery() as nursery:
+        leader = await cluster.leader()
+        notes = next(it for name, it in cluster.replicas.items() if name != leader.id)
+        await notes.do(Notes.mark)
+        barrier, passed = notes.server.read_barrier, trio.Event()
+
+        async def slow_barrier():
+            await barrier()
+            passed.set()
+            await trio.sleep(0.001)
+
+        notes.server.read_barrier = slow_barrier
+        nursery.start_soon(notes.read, Notes.all)
+        await passed.wait()
+        await cluster.replicas[leader.id].do(Notes.add, 1)
+        assert await notes.read(Notes.all) == [1]
+
+
+async def test_a_write_at_a_follower_does_not_wait_for_the_commit_delay(autojump_clock):
+    async with open_cluster(Notes) as cluster:
+        leader = await cluster.leader()
+        notes = next(it for name, it in cluster.replicas.items() if name != leader.id)
+        await notes.do(Notes.mark)
+        began = trio.current_time()
+        await notes.do(Notes.add, 1)
+        assert trio.current_time() == began
+
+
+async def test_a_slow_query_does_not_hold_the_others_of_its_batch(tmp_path):
+    async def quick(client):
+        rows = await client.read(Sales.rows)
+        was_held = MAY_END.is_set()
+        MAY_END.set()
+        return rows, was_held
+
+    MAY_END.clear()
+    timer = threading.Timer(20, MAY_END.set)
+    timer.start()
+    async with sales(tmp_path) as (_, client):
+        outcomes = await together((client.read, Sales.report), (quick, client))
+    timer.cancel()
+    timer.join()
+    assert outcomes == [7, ([("red", 1)], False)]
+
+
+def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone():
+    """The trio thread is busy meanwhile, so all arrive together, and so does the cancellation."""
+
+    async def main():
+        async with aio.open_replica("a", Notes(), **parts()[1]) as notes:
+            await notes.do(Notes.mark)
+            before, go_on = notes.server.applied_index, threading.Event()
+            busy = asyncio.create_task(notes.server.look(partial(go_on.wait, 30)))
+            tasks = [asyncio.create_task(notes.do(Notes.add, number)) for number in range(4)]
+            await asyncio.sleep(0)
+            tasks[1].cancel()
+            await asyncio.wait([tasks.pop(1)])
+            go_on.set()
+            assert await asyncio.gather(busy, *tasks) == [True, 0, 2, 3]
+            assert await notes.read(Notes.all) == [0, 2, 3]
+            assert notes.server.applied_index <= before + 2
+
+    asyncio.run(main())
+
+
+def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
+    links, members = quorum.MemoryNetwork(), quorum.Members(["a", "b"])
+
+    def replica(name):
+        options = {"storage": quorum.MemoryStorage(members=members), "links": links.link(name)}
+        return blocking.open_replica(name, Notes(), config=parts()[1]["config"], **options)
+
+    with replica("a") as notes:
+        with pytest.raises(TimeoutError), blocking.fail_after(0.05):
+            notes.do(Notes.add, 1)
+        with replica("b"):
+            notes.do(Notes.add, 2)
+            assert notes.read(Notes.all) == [2]
+
+
+def test_the_calls_of_a_database_get_different_random_numbers():
+    batch = join_calls([run("SELECT random()")] * 3)
+    (one,), (other,) = (apply(start(), 1, batch) for _ in range(2))
+    assert one == other
+    assert len(set(one)) == 3
+
+
+def test_a_rollback_in_a_batch_undoes_only_its_own_call():
+    machine, undone = start(), run(ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)")
+    batch = join_calls([undone, run(ADD("a")), undone, undone, run(ADD("b")), undone])
+    results, last = apply(machine, 1, batch, join_calls([run(ADD("c")), run(ADD("d"))]))
+    assert [isinstance(it, Failed) for it in results] == [True, False, True, True, False, True]
+    assert not any(isinstance(it, Failed) for it in last)
+    assert names(machine) == ["a", "b", "c", "d"]
+
+
+async def test_a_paused_database_is_resumed_beside_waiting_calls(autojump_clock):
+    async with open_cluster(Shop) as cluster:
+        shop = cluster.replicas["n1"]
+        await shop.do(Shop.add, "a")
+        await shop.do(Shop.pause_writes)
+        resume = partial(shop.do, Shop.pause_writes, paused=False)
+        wrong = shop.do, Shop.run, ["INSERT OR ROLLBACK INTO items VALUES (1, 'b')"]
+        added, failed, resumed = await together((shop.do, Shop.add, "b"), wrong, (resume,))
+        assert (added, resumed) == (2, None)
+        assert isinstance(failed, sqlite3.IntegrityError)

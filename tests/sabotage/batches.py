@@ -1,0 +1,123 @@
+"""Broken rules of batches."""
+
+from __future__ import annotations
+
+from quorum.machine.sessions import Sessions
+from quorum.objects.batch_format import join_calls
+from quorum.objects.commands import Command
+from quorum.sqlite.calls import Calls
+from quorum.sqlite.writer import Writer
+from quorum.trio.batches import Batch, Batches, Call
+from quorum.trio.remote.answers import Answers
+from quorum.trio.remote.service import Service
+from tests.sabotage.api import Procedure
+from tests.sabotage.rows import Named, broken
+
+TESTS = "tests/quorum/trio/test_batches.py::test_"
+
+
+@broken(Named(TESTS + "a_cancelled_call_is_not_repeated_with_its_batch"))
+def cancelled_call_repeated(patch):
+    """Each attempt of a batch has all its calls."""
+    patch.setattr(Batch, "requests", lambda batch: [call.request for call in batch.calls])
+
+
+@broken(Procedure("do_nothing", "Nothing was written"))
+def api_cancelled_call_sent(patch):
+    """A call stays in its batch although its caller was cancelled before the batch was sent."""
+
+    def sabotaged(call):
+        call._task = None
+
+    patch.setattr(Call, "cancel", sabotaged)
+
+
+@broken(Procedure("do_nothing", "Exactly once"))
+def api_results_mixed_up(patch):
+    """The callers of a batch get the results in another order."""
+    settle = Batch.settle
+
+    def sabotaged(batch, answers):
+        settle(batch, [(len(batch.calls) - 1 - position, it) for position, it in answers])
+
+    patch.setattr(Batch, "settle", sabotaged)
+
+
+@broken(Named(TESTS + "each_moment_is_unique[replica]"))
+def moment_shared(patch):
+    """Commands that take a `Moment` share an entry."""
+    add = Batches.add
+
+    def sabotaged(batches, call):
+        call.takes_moment = False
+        add(batches, call)
+
+    patch.setattr(Batches, "add", sabotaged)
+
+
+@broken(Named(TESTS + "a_moment_is_unique_if_the_client_does_not_know_of_it"))
+def server_trusts_batch(patch):
+    """A server accepts any calls in one entry."""
+
+    async def sabotaged(service, calls):
+        return join_calls([await validated(service, [call]) for call in calls])
+
+    validated = Service._validated
+    patch.setattr(Service, "_validated", sabotaged)
+
+
+@broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))
+def read_joins_late(patch):
+    """A batch takes calls until it ends."""
+    perform = Batches.perform
+
+    async def sabotaged(batches, batch):
+        batches._open = batch
+        await perform(batches, batch)
+        batches._open = None
+
+    patch.setattr(Batches, "perform", sabotaged)
+
+
+@broken(Named(TESTS + "requests_are_limited_in_bytes[replica]"))
+def batch_of_any_size(patch):
+    """The size of a call does not count."""
+    patch.setattr("quorum.trio.batches.CALL_OVERHEAD_BYTES", -4000)
+
+
+@broken(Named(TESTS + "results_have_their_own_limits[replica]"))
+def results_share_a_limit(patch):
+    """The results of a batch count as one."""
+    patch.setattr(Sessions, "_encode_each", Sessions._encode)
+
+
+@broken(Named(TESTS + "results_have_their_own_limits[client]"))
+def reply_of_any_size(patch):
+    """All answers to a batch are sent in one message."""
+
+    async def sabotaged(_answers):
+        pass
+
+    patch.setattr(Answers, "flush", sabotaged)
+
+
+@broken(Named(TESTS + "the_calls_of_a_database_get_different_random_numbers"))
+def seed_shared(patch):
+    """The calls of an entry get the same random numbers."""
+    begin = Writer.begin_command
+    patch.setattr(
+        Writer, "begin_command", lambda it, seed, *rest, **more: begin(it, seed[:-1], *rest, **more)
+    )
+
+
+@broken(Named(TESTS + "a_rollback_in_a_batch_undoes_only_its_own_call"))
+def rollback_undoes_neighbours(patch):
+    """A batch goes on after one of its calls has ended the transaction."""
+    apply = Calls._apply
+    patch.setattr(Calls, "_apply", lambda *call: apply(*call[:-1], 0))
+
+
+@broken(Named(TESTS + "a_paused_database_is_resumed_beside_waiting_calls"))
+def own_command_shares_entry(patch):
+    """The command that ends a pause is refused together with the others."""
+    patch.setattr(Command, "is_alone", property(lambda _: False))
