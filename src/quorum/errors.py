@@ -139,8 +139,9 @@ class SessionExpired(QuorumError):
 class ClusterRecovered(QuorumError):
     """The cluster was recovered, or restored from a backup, since this client last used it.
 
-    Acknowledged writes may be lost, so read again what you rely on. A client raises this once, and
-    so does each of its watches. Further calls go to the recovered cluster.
+    Acknowledged writes may be lost, so read again what you rely on. A client raises this once, for
+    all calls that it sends together, and so does each of its watches. Further calls go to the
+    recovered cluster.
     """
 
 
