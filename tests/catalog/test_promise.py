@@ -126,7 +126,7 @@ async def test_a_command_is_applied_once_if_the_leader_dies_with_its_answer(
                 cluster.partition(leader.name)
             await trio.sleep_forever()
 
-        leader.raft.propose = propose_and_die
+        leader.raft.propose = propose_and_die  # type: ignore[method-assign]
         with trio.fail_after(4):
             assert 11 == await node.do(Add())
         assert 11 == await node.read(Count())
@@ -195,7 +195,7 @@ async def test_nobody_guesses_a_session_or_hides_a_command_in_an_envelope(autoju
     async with open_cluster(FEATURE, servers=1) as cluster:
         opened = await cluster.nodes["c1"].ask(Write(Add(), envelope=open_request()))
 
-        assert opened.session[0] in SECRET_IDS
+        assert opened.session[0] in SECRET_IDS  # type: ignore[attr-defined]
         assert 0 == await cluster.nodes["c1"].read(Count())
         with pytest.raises(ValueError, match="envelope"):
             Write(Add(), envelope=command_request(1, 1, 1, b"more"))

@@ -101,8 +101,8 @@ REFUSED = {
         attrs_row(id=(Literal["a"] | None, None)), attrs_row(id=(Literal["b"] | None, None))
     ),
     "a member that renumbers an enum": Change(
-        attrs_row(id=(Enum("Protocol", ["tcp", "udp"]) | None, None)),
-        attrs_row(id=(Enum("Protocol", ["icmp", "tcp", "udp"]) | None, None)),
+        attrs_row(id=(Enum("Protocol", ["tcp", "udp"]) | None, None)),  # type: ignore[operator]
+        attrs_row(id=(Enum("Protocol", ["icmp", "tcp", "udp"]) | None, None)),  # type: ignore[operator]
     ),
 }
 

@@ -32,6 +32,7 @@ from quorum.objects.records import field_hints
 from quorum.objects.schema import Schema
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import TUPLE_DECODERS, loads_with_tuples
+from quorumkit.caching import per_type
 from quorumkit.strict_cbor import options_for_values
 
 T = TypeVar("T")
@@ -77,19 +78,19 @@ PLAIN: Final = Format()
 """The format of values that are already converted."""
 
 
-@cache
+@per_type
 def form_of(kind: Any, validate: bool = False) -> Form:  # noqa: FBT001, FBT002 - a faster key
     """Return the conversions of a type; raise `TypeError` if it is not supported."""
     return Form(kind, _converter(validate=validate))
 
 
-@cache
+@per_type
 def schema_of(kind: Any) -> Schema:
     """Return the schema of a type."""
     return Schema.of_type(kind, _converter(validate=False))
 
 
-@cache
+@per_type
 def columns_for(kind: Any, *, is_immutable: bool) -> Columns:
     """Return the conversions of a type to and from columns, for values that were verified."""
     converter = _converter(validate=False)

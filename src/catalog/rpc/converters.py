@@ -20,19 +20,21 @@ from catalog.limits import EMPTY
 from catalog.rpc.unchecked import structure_hook
 from quorum.machine.result_codec import TUPLE_TAG
 from quorum.objects.cattrs_types import Converter
+from quorumkit.caching import per_type
 
 _ONLY_TEXTS: Final = frozenset({str})
 _ARRAYS: Final = (list, tuple)
 
 
-@cache
+@per_type
 def is_ours(kind: Any) -> bool:
     """Return true for a class of this package, which belongs to its protocol.
 
     Tests keep the defaults of such classes fixed, and verify that their values arrive unchanged. So
     defaults are not sent, and values are not compared at run time.
     """
-    return (get_origin(kind) or kind).__module__.partition(".")[0] == "catalog"
+    module: str = (get_origin(kind) or kind).__module__
+    return module.partition(".")[0] == "catalog"
 
 
 class StrictConverter(Converter):

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy as copy_of
-from functools import cache
 from itertools import repeat
 from typing import Any, TypeVar, get_origin
 
@@ -19,6 +18,7 @@ from cattrs import BaseConverter
 
 from catalog.limits import EMPTY
 from quorum.objects.object_graph import LOCAL, field_names
+from quorumkit.caching import per_type
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ def evolve_unchecked(original: T, /, **changes: object) -> T:
     return copy
 
 
-@cache
+@per_type
 def _names(kind: Any) -> tuple[str, ...] | None:
     return tuple(field.name for field in attrs.fields(kind)) if attrs.has(kind) else None
 
@@ -111,7 +111,7 @@ def _default_of(field: attrs.Attribute[Any]) -> tuple[Any, Callable[[Any], Any] 
     factory = getattr(default, "factory", None)  # of an `attrs.Factory`
     if factory is dict and get_origin(field.type) is Mapping:
         return EMPTY, None
-    convert = field.converter if callable(field.converter) else lambda value: value
+    convert: Any = field.converter if callable(field.converter) else lambda value: value
     if factory is None:
         return convert(default), None
     return None, lambda value: convert(factory(value) if default.takes_self else factory())

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from functools import cache
 from types import NoneType
 from typing import Any, ClassVar, Generic, TypeVar, get_args, get_origin
 
@@ -22,6 +21,7 @@ from catalog.rpc.outcome import Refusal as Refusal  # noqa: PLC0414
 from catalog.rpc.outcome import Refused as Refused  # noqa: PLC0414
 from catalog.rpc.outcome import refusal_code
 from catalog.store.content import Store
+from quorumkit.caching import per_type
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -70,7 +70,7 @@ class Command(Generic[T_co]):
         return 0
 
 
-@cache
+@per_type
 def tag_of(kind: Any) -> str:
     """Return the tag of a command: its `KIND`, or else `register-node` for `RegisterNode`."""
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", kind.__name__).lower()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping
-from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin
 
@@ -13,6 +12,7 @@ import attrs
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import is_model
 from quorum.objects.records import field_hints, filled, is_frozen, meaning_of
+from quorumkit.caching import per_type
 
 
 def check_immutable(row: Any, table: str) -> None:
@@ -30,7 +30,7 @@ def check_immutable(row: Any, table: str) -> None:
         )
 
 
-@cache
+@per_type
 def is_immutable(kind: Any) -> bool:
     """Return true if nothing in a value of this type can be changed in place."""
     return not any(_mutable_parts(kind, "", set()))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from functools import cache
 from inspect import iscoroutinefunction
 from typing import Any, Final, Protocol, get_args, get_origin
 
@@ -25,6 +24,7 @@ from catalog.store.write import COMPOUNDS, CommandFormat
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import is_model
 from quorum.objects.schema_in_force import SchemaInForce
+from quorumkit.caching import per_type
 
 RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
 """The attributes of `Command`, which a field of the same name would hide."""
@@ -113,7 +113,7 @@ def check_result(source: Command[Any] | Query[Any], value: object) -> None:
         arrived(value, _result_type(kind), f"{kind.__name__}.result")
 
 
-@cache
+@per_type
 def _result_type(kind: Any) -> Any:
     return get_args(kind.RESULT)[0] if get_origin(kind.RESULT) is Reply else kind.RESULT
 

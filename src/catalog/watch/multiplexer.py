@@ -174,7 +174,7 @@ class WatchSession:
 
     async def run(self) -> None:
         """Poll until no subscription is left, or the server is lost."""
-        error: CatalogError = Unavailable("the client was closed")
+        error: Exception = Unavailable("the client was closed")
         try:
             await self._subscribe(poll=1)
             async with trio.open_nursery() as nursery:

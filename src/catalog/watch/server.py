@@ -86,7 +86,7 @@ class Subscriptions:
         await trio.lowlevel.checkpoint()
         db, caller, found = self._replica.store, request.caller, []
         for name, table in sorted(db.tables.items()):
-            if not isinstance(table, Table) or is_ours(table.row):  # type: ignore[arg-type]
+            if not isinstance(table, Table) or is_ours(table.row):
                 continue
             if all(map(caller.may, Feed(db, table.topic()).needs())):
                 rows = sum(table.shown(row, caller) is not None for row in db[table].all())

@@ -78,7 +78,7 @@ class Converter(Cbor2Converter):
         self._register(is_model, lambda kind: model_hooks(kind, self._hooks))
         self._register(_is_alias, self._alias_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
-        self.register_structure_hook_func(lambda kind: get_origin(kind) is Literal, _choice)
+        self.register_structure_hook_func(_is_literal, _choice)
         for kind in CUSTOM_TYPES:
             self._register_custom(kind)
         _CONVERTERS.append(self)
@@ -230,7 +230,7 @@ def _has_unhashable_keys(kind: Any) -> bool:
     return get_origin(kind) in (dict, Mapping) and any(map(is_unhashable, get_args(kind)[:1]))
 
 
-def _plain_dict(kind: Any, converter: Converter) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
+def _plain_dict(kind: Any, converter: Any) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
     (key, item), plain = get_args(kind), converter.unstructure
     return lambda value: {as_key(plain(k, key)): plain(v, item) for k, v in value.items()}
 
@@ -254,6 +254,10 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
 def _none(value: Any, _kind: Any) -> None:
     if value is not None:
         raise TypeError(f"expected None, not {value!r:.100}")
+
+
+def _is_literal(kind: Any) -> bool:
+    return get_origin(kind) is Literal
 
 
 def _is_variable(kind: Any) -> bool:

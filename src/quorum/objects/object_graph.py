@@ -7,7 +7,7 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, time, timedelta, tzinfo
 from decimal import Decimal
-from functools import cache, cached_property
+from functools import cached_property
 from itertools import chain, islice, repeat
 from operator import methodcaller
 from types import MappingProxyType
@@ -17,6 +17,7 @@ import attrs
 
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.pydantic_models import is_model, model_types
+from quorumkit.caching import per_type
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -40,7 +41,7 @@ _BYTES_PER_VALUE: Final = 1024
 """This many bytes of a string take about as long to serialize as one small value."""
 
 
-@cache
+@per_type
 def field_names(kind: Any) -> tuple[str, ...] | None:
     """Return the field names of an attrs class, a dataclass or a model; else None."""
     if kind in CUSTOM_TYPES:

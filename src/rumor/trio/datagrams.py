@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
+from typing import Any
 
 import trio
 from attrs import field, frozen
@@ -109,7 +110,11 @@ class DatagramTransport:
             case _:
                 self.traffic.datagrams_malformed += 1
         text = "%(agent)s: datagram from %(peer)s dropped: %(error)s"
-        fields = {"agent": self.name, "peer": format_address(source), "error": str(error)}
+        fields: dict[str, Any] = {
+            "agent": self.name,
+            "peer": format_address(source),
+            "error": str(error),
+        }
         log_event(log, logging.DEBUG, "datagram_dropped", text, **fields)
 
 

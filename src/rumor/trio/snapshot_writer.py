@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import trio
 from attrs import astuple
@@ -78,7 +79,7 @@ class SnapshotWriter:
         except OSError as error:
             if not self._has_failed:
                 text = "%(path)s: not written, will be tried again: %(error)s"
-                fields = {"path": str(self._file.path), "error": str(error)}
+                fields: dict[str, Any] = {"path": str(self._file.path), "error": str(error)}
                 log_event(log, logging.WARNING, "snapshot_not_saved", text, **fields)
             self._has_failed = True
         else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Any
 
 import trio
 
@@ -136,7 +137,11 @@ class StreamTransport:
     def _note_refusal(self, to: Address, text: str) -> None:
         """Note a failure that needs an operator; warn of it once for each address."""
         if text not in (REFUSALS[Refusal.SELF], self._failures.get(to)):
-            fields = {"agent": self._name, "peer": format_address(to), "error": text}
+            fields: dict[str, Any] = {
+                "agent": self._name,
+                "peer": format_address(to),
+                "error": text,
+            }
             log_event(
                 log, logging.WARNING, "other_cluster", "%(agent)s: %(peer)s: %(error)s", **fields
             )
@@ -149,5 +154,5 @@ class StreamTransport:
         while len(self._failures) > FAILURES_MAX:
             del self._failures[next(iter(self._failures))]
         text = "%(agent)s: request to %(peer)s failed: %(error)s"
-        fields = {"agent": self._name, "peer": format_address(to), "error": reason}
+        fields: dict[str, Any] = {"agent": self._name, "peer": format_address(to), "error": reason}
         log_event(log, logging.DEBUG, "exchange_failed", text, **fields)

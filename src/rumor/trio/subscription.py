@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
-from typing import Self
+from typing import Any, Self
 
 import trio
 from attrs import define, field
@@ -109,7 +109,11 @@ class Publisher:
         """Log a notification and pass it on."""
         peer = notification.member
         kind = type(notification).__name__.lower()
-        fields = {"agent": self.agent, "member": peer.name, "address": format_address(peer.address)}
+        fields: dict[str, Any] = {
+            "agent": self.agent,
+            "member": peer.name,
+            "address": format_address(peer.address),
+        }
         level = logging.INFO
         text = f"%(agent)s: %(member)s {kind} (%(address)s)"
         if isinstance(notification, Conflicted):

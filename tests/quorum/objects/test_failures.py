@@ -157,6 +157,7 @@ def test_an_exception_leaves_a_worker_process_with_its_class():
 
 class Slotted(Exception):
     __slots__ = ("code",)
+    code: int
 
 
 def test_attributes_outside_the_dict_arrive():

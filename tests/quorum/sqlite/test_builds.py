@@ -179,7 +179,7 @@ def test_another_build_computes_the_entries_of_indexes_again(tmp_path, monkeypat
 
         @classmethod
         def prepare_connection(cls, db: sqlite3.Connection) -> None:
-            up = calls.own_build() == "new"
+            up = vars(calls)["own_build"]() == "new"
             db.create_function("rounded", 1, lambda a: int(a) + up, deterministic=True)
 
     monkeypatch.setattr(calls, "own_build", lambda: "old")

@@ -116,9 +116,11 @@ async def test_a_client_of_another_release_gets_no_converted_results(servers):
 
     class Older:
         @command
-        def divide(self, by: int) -> str: ...
+        def divide(self, by: int) -> str:
+            raise NotImplementedError
 
-        def inverse(self) -> int: ...
+        def inverse(self) -> int:
+            raise NotImplementedError
 
     await servers.start("a")
     async with quorum.connect([servers.at["a"]]) as client:

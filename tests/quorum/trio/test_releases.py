@@ -558,7 +558,7 @@ async def test_the_value_in_a_battery_can_gain_a_field(nursery, autojump_clock):
         class App:
             job: Value = field(factory=Value)  # type: ignore[type-arg]
 
-        App.__annotations__["job"] = Value[kind]
+        App.__annotations__["job"] = Value[kind]  # type: ignore[valid-type]
         return App
 
     cluster, job = Cluster(nursery), NewJob("a", priority=5)
