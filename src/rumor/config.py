@@ -22,6 +22,9 @@ RECORDS_BYTES_MAX = 16_384
 RECORDS_BYTES_CEILING = 2 * 1024 * 1024
 """The highest limit that a member may have. Copies may be this large, so limits may differ."""
 
+EVENTS_CEILING = 16_384
+"""The most user events that a member may keep: one exchange must have room for all of them."""
+
 ENVELOPE_BYTES_MAX = 80
 """Bytes that the wire format adds to a datagram: version, label and lengths."""
 
@@ -95,7 +98,8 @@ class Tuning:
     with the usual metadata."""
 
     subscriber_events_max: int = 1_024
-    """Unread events of one subscriber; further ones are replaced by ``EventsLost``."""
+    """Unread events of one subscriber, or twice ``events_max`` if that is more, because one
+    exchange can bring all remembered events. Further ones are replaced by ``EventsLost``."""
 
     def __attrs_post_init__(self) -> None:
         """Refuse values that make no sense."""
@@ -160,8 +164,8 @@ class Config:
     catalog agent ignores it: see its ``gossip_services_bytes_max``."""
 
     events_max: int = 512
-    """User events that are kept for members that have missed them. ``broadcast`` raises an error
-    while half as many wait to be sent."""
+    """User events that are kept for members that have missed them, up to 16,384. ``broadcast``
+    raises an error while half as many wait to be sent."""
 
     tuning: Tuning = field(factory=Tuning, repr=False)
 
@@ -176,6 +180,8 @@ class Config:
             )
         if self.records_bytes_max > RECORDS_BYTES_CEILING:
             raise ConfigError(f"records_bytes_max must be at most {RECORDS_BYTES_CEILING} bytes")
+        if self.events_max > EVENTS_CEILING:
+            raise ConfigError(f"events_max must be at most {EVENTS_CEILING}")
         if self.datagram_bytes_max < DATAGRAM_BYTES_MIN or self.datagram_bytes_max > 65_507:
             raise ConfigError(f"datagram_bytes_max must be {DATAGRAM_BYTES_MIN} to 65507 bytes")
 

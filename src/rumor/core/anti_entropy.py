@@ -13,7 +13,8 @@ list with another one's now and then, and both send what the other lacks:
 
 So a comparison without a difference costs 16 bytes in a ping that is sent anyway. A member that is
 reachable only over streams gets no fingerprints, so the lists are compared after each of its stream
-acks.
+acks. A member whose last streams have failed compares over a stream even if the lists are equal, so
+that :mod:`rumor.core.self_check` learns whether the fault lasts.
 
 A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
@@ -35,7 +36,7 @@ from zlib import crc32
 
 from attrs import evolve
 
-from rumor.core import records, user_events
+from rumor.core import records, self_check, user_events
 from rumor.core.effects import SendReply, SendRequest
 from rumor.core.members import LIVE, Members, record_hash, supersedes
 from rumor.core.messages import (
@@ -56,9 +57,12 @@ from rumor.core.messages import (
     Version,
 )
 from rumor.core.queries import on_query
-from rumor.core.state import Due, PendingRequest, State
+from rumor.core.state import Due, Fault, PendingRequest, State
 from rumor.core.suspicion import exchange_scale
 from rumor.core.updates import on_record
+
+NO_FINGERPRINT = bytes(16)
+"""Differs from the fingerprint of each member, so that the receiver opens a stream."""
 
 
 def fingerprint(
@@ -130,6 +134,11 @@ def answer_comparison(state: State, call: int, request: Compare) -> None:
 
 def answer_push(state: State, call: int, push: Push) -> None:
     """Store what was pushed; answer with what was requested, and with newer records."""
+    # The pushed events may displace those that the other member lacks, so these are taken first.
+    found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
+    events = tuple(filter(None, found))
+    if push.counts is not None:
+        events += user_events.events_after(state, push.counts)
     _store(state, push)
     members = state.members
     if push.wanted is None:
@@ -145,10 +154,8 @@ def answer_push(state: State, call: int, push: Push) -> None:
         deltas, _ = records.compare(state, ())
     else:
         deltas = records.deltas_after(state, push.records_wanted)
-    found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
-    reply = Push(peers, events=tuple(filter(None, found)), clock=state.clock, records=deltas)
-    if push.counts is not None:
-        reply = _with_events(state, reply, push.counts)
+    counts = None if push.counts is None else state.ledger.counts
+    reply = Push(peers, events=events, counts=counts, clock=state.clock, records=deltas)
     state.effects.append(SendReply(call, reply))
 
 
@@ -210,6 +217,9 @@ def compare_soon(state: State) -> None:
     interval = state.config.exchange_interval * exchange_scale(state.members.size)
     state.schedule.set((Due.COMPARE, 0), state.now + interval)
     state.compare_next = True
+    self_check.forget_if_alone(state)
+    if Fault.STREAMS_OUT in state.signs:
+        _compare_with_any(state)
 
 
 def fingerprint_for_ping(state: State) -> bytes | None:
@@ -217,7 +227,7 @@ def fingerprint_for_ping(state: State) -> bytes | None:
     if not state.compare_next:
         return None
     state.compare_next = False
-    return own_fingerprint(state)
+    return NO_FINGERPRINT if Fault.STREAMS_IN in state.signs else own_fingerprint(state)
 
 
 def on_fingerprint(state: State, name: Name, source: Address, theirs: bytes) -> None:
@@ -239,8 +249,7 @@ def request_events(state: State, keys: Iterable[EventKey], name: Name, address: 
 def close_gaps(state: State) -> None:
     """Compare with a random member if user events have been missing for a protocol period."""
     if user_events.review_gaps(state):
-        for peer in state.members.sample(1, state.random):
-            compare_with(state, peer.name)
+        _compare_with_any(state)
 
 
 def request_records(state: State) -> None:
@@ -249,6 +258,11 @@ def request_records(state: State) -> None:
     if found is not None and len(state.pending_requests) < state.config.tuning.exchanges_max // 2:
         name, wanted = found
         send_request(state, state.members.view[name].address, name, Push((), records_wanted=wanted))
+
+
+def _compare_with_any(state: State) -> None:
+    for peer in state.members.sample(1, state.random):
+        compare_with(state, peer.name)
 
 
 def _begin_exchange(state: State, name: Name, address: Address | None, request: Request) -> None:
@@ -262,8 +276,7 @@ def _begin_exchange(state: State, name: Name, address: Address | None, request: 
 
 def _with_events(state: State, push: Push, theirs: Iterable[EventCount]) -> Push:
     """Add the counts of this member, and the user events for a member with the counts `theirs`."""
-    events = (*push.events, *user_events.events_after(state, theirs))
-    return evolve(push, events=events, counts=state.ledger.counts)
+    return evolve(push, events=user_events.events_after(state, theirs), counts=state.ledger.counts)
 
 
 def _store(state: State, push: Push) -> None:

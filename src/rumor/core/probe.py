@@ -193,7 +193,7 @@ def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
         state.probe = None
         state.counts.probes_by_stream += 1
         state.awareness.silent.pop(probe.target, None)
-        self_check.note_sign(state, Fault.DATAGRAMS, probe.sequence)
+        self_check.note_sign(state, Fault.DATAGRAMS, probe.target)
         reachability.on_indirect_answer(state, probe.target)
         # Pings carry the member list's fingerprint, but they are being lost. Use a stream instead.
         anti_entropy.compare_with(state, probe.target)

@@ -12,18 +12,24 @@ says so in a datagram, and the other member confirms it:
       │ StreamFailed ───────────────► │    a sign that streams do not reach the other
       │ ◄──── StreamFailed(is_answer) │    a sign that the caller cannot open streams
 
-Either end may be at fault, so these signs must come from different members. Both datagrams carry
-counts of user events, so that a member without streams still learns of those that it has missed.
+Either end may be at fault, so these signs must come from several members. While there is such a
+sign, a stream is tried in each exchange interval, which confirms or disproves it. Both datagrams
+carry counts of user events, so that a member without streams still learns which it has missed.
 """
 
 from __future__ import annotations
+
+from collections import Counter
 
 from rumor.core.effects import Reachable, Send, Unreachable
 from rumor.core.messages import Address, Name, StreamFailed
 from rumor.core.state import Fault, State, is_live
 
-SIGNS_MIN = 3
-"""Signs in a row that prove a fault. In a smaller cluster one from each other member is enough."""
+SIGNS_MIN = 6
+"""Signs in a row that prove a fault. Fewer occur by chance where a third of all packets is lost."""
+
+WITNESSES_MIN = 3
+"""Members with which streams must have failed; in a smaller cluster all others."""
 
 
 def on_stream_failed(state: State, name: Name | None) -> None:
@@ -39,16 +45,16 @@ def on_report(state: State, source: Address, report: StreamFailed) -> None:
     if not report.is_answer:
         _send(state, source, report.source, is_answer=True)
     fault = Fault.STREAMS_OUT if report.is_answer else Fault.STREAMS_IN
-    note_sign(state, fault, report.source, needed=min(SIGNS_MIN, state.members.others))
+    note_sign(state, fault, report.source, witnesses=min(WITNESSES_MIN, state.members.others))
 
 
-def note_sign(state: State, fault: Fault, sign: Name | int, *, needed: int = SIGNS_MIN) -> None:
-    """Count a sign of a fault; equal signs count once."""
+def note_sign(state: State, fault: Fault, witness: Name, *, witnesses: int = 1) -> None:
+    """Count a sign of a fault, which needs signs from this many different members."""
     if fault in state.faults:
         return
-    signs = state.signs.setdefault(fault, set())
-    signs.add(sign)
-    if len(signs) >= needed:
+    signs = state.signs.setdefault(fault, Counter())
+    signs[witness] += 1
+    if signs.total() >= SIGNS_MIN and len(signs) >= witnesses:
         state.faults[fault] = None
         state.effects.append(Unreachable(state.members.myself, fault.value))
 
@@ -61,6 +67,13 @@ def disprove(state: State, fault: Fault) -> None:
         del state.faults[fault]
         if not state.faults:
             state.effects.append(Reachable(state.members.myself))
+
+
+def forget_if_alone(state: State) -> None:
+    """Forget all signs if no other member lives: the fault may have been that of the last one."""
+    if not state.members.others:
+        for fault in list(state.signs):
+            disprove(state, fault)
 
 
 def _send(state: State, to: Address, recipient: Name, *, is_answer: bool) -> None:

@@ -9,6 +9,7 @@ detector), :mod:`~rumor.core.updates` (member list), :mod:`~rumor.core.anti_entr
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from enum import Enum, IntEnum, auto
 from math import inf
@@ -29,6 +30,7 @@ from rumor.core.messages import (
     Ack,
     Address,
     Coordinate,
+    EventCount,
     EventKey,
     Gossip,
     GossipItem,
@@ -310,8 +312,8 @@ class State:
     """For members with recent indirect answers, whether each recent probe was indirect."""
     indirect_answers: dict[Name, int] = field(factory=dict)
     """For each member, how many probes in a row it answered only indirectly."""
-    signs: dict[Fault, set[Name | int]] = field(factory=dict)
-    """The signs of each fault since it was last disproved; the sets are never iterated."""
+    signs: dict[Fault, Counter[Name]] = field(factory=dict)
+    """The signs of each fault since it was last disproved, by the member that gave them."""
     faults: dict[Fault, None] = field(factory=dict)
     """The faults that were reported to the user."""
     conflicts: dict[Name, float] = field(factory=dict)
@@ -457,7 +459,8 @@ class State:
 
         Each datagram to a suspect carries the suspicion, so that it can refute soon (Lifeguard's
         buddy system). The same holds for a member that counts as dead or left. A member that has
-        left puts its leave message into each datagram.
+        left puts its leave message into each datagram, and the count of its user events: the last
+        ones may have reached nobody.
         """
         peer = self.members.get(recipient)
         if peer is not None and not peer.health and self.pending_leave is None:
@@ -467,6 +470,8 @@ class State:
         first: list[bytes] = []
         if self.has_left:
             first.append(self.encode(update_of(self.members.myself)))
+            if (mine := self.ledger.get((self.me, self.series))) is not None:
+                first.append(self.encode(EventCount(self.me, self.series, mine.count, mine.clock)))
         if peer is not None and must_know:
             first.append(self.encode(update_of(peer)))
         return tuple(first) if sum(map(len, first)) <= room else ()

@@ -284,7 +284,7 @@ def _refute(state: State, incarnation: Incarnation) -> None:
         if not state.has_left:
             state.counts.refutations += 1
             state.awareness.worsen()  # Lifeguard: a member that is accused may be slow
-            self_check.note_sign(state, Fault.ADDRESS, incarnation)
+            self_check.note_sign(state, Fault.ADDRESS, state.me)
     elif state.me not in state.backlog:
         # It was refuted before, but the accuser has missed that.
         state.backlog.put(state.me, state.encode(update_of(mine)), Priority.REFUTATION)

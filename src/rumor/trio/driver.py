@@ -91,7 +91,7 @@ class Driver:
         self._calls: dict[int, PendingCall] = {}
         self._publisher = Publisher(
             self._me.name,
-            config.tuning.subscriber_events_max,
+            max(config.tuning.subscriber_events_max, 2 * config.events_max),
             CONFLICT_INTERVALS * config.tuning.conflict_interval,
         )
         self._polls: dict[int, Poll] = {}
@@ -120,6 +120,10 @@ class Driver:
         while True:
             await self._port.wait_readable()
             self._step()
+
+    def forget_losses(self) -> None:
+        """Tell no later subscription of the user events that were lost until now."""
+        self._publisher.lost = 0
 
     def close(self) -> None:
         """End all subscriptions, calls and polls."""

@@ -116,6 +116,8 @@ async def open_agent(
         async with _running(swim, datagrams, config, keyring, file) as agent:
             if seeds:
                 await _join(agent, seeds)
+            if file is None or not file.existed:
+                agent.forget_losses()  # a new member has not missed what was sent before its start
             yield agent
 
 

@@ -83,6 +83,8 @@ class Publisher:
     events_max: int
     conflict_time: float
     """Seconds after which a conflict ends unless it is reported again."""
+    lost: int = 0
+    """The number of user events that the agent has missed, of which later subscribers are told."""
     _subscriptions: dict[Subscription, bool] = field(factory=dict)
     """True for those that receive changes of records."""
     _conflicts: dict[Name, tuple[float, Conflicted[Member]]] = field(factory=dict)
@@ -98,6 +100,8 @@ class Publisher:
         self, first: Iterable[AgentEvent], *, records: bool
     ) -> AsyncIterator[Subscription]:
         """Open a subscription that begins with these events."""
+        if self.lost:
+            first = [*first, EventsLost(self.lost)]
         subscription = Subscription(first, self.events_max)
         self._subscriptions[subscription] = records
         try:
@@ -133,6 +137,8 @@ class Publisher:
 
     def publish(self, event: AgentEvent) -> None:
         """Pass an event to all subscribers."""
+        if isinstance(event, EventsLost):
+            self.lost += event.count
         for subscription, records in self._subscriptions.items():
             if records or not isinstance(event, RecordChanged):
                 subscription.put_nowait(event)

@@ -31,6 +31,7 @@ from rumor.core.messages import (
     StreamPing,
 )
 from rumor.core.reachability import INDIRECT_MIN, RECENT_PROBES
+from rumor.core.self_check import SIGNS_MIN
 from rumor.core.state import Fault
 from rumor.testing.bench import SOMEWHERE, Bench, address_of, notifications, only
 from tests.simulation.gossip.host import Host
@@ -74,12 +75,14 @@ def three() -> Bench:
 def test_answers_by_stream_only_are_reported_once() -> None:
     """It is reported at the third probe in a row, and its recovery is reported once too."""
     bench = two()
-    told = [notifications(probe(bench, way="stream")) for _ in range(INDIRECT_MIN + 3)]
+    told = [notifications(probe(bench, way="stream")) for _ in range(SIGNS_MIN + 3)]
     peer = bench.peer("a")
     me = bench.peer("me")  # it has no other member to tell whose datagrams are blocked
 
-    both = [Unreachable(me, Fault.DATAGRAMS.value), Unreachable(peer)]
-    assert told == [[]] * (INDIRECT_MIN - 1) + [both] + [[]] * 3
+    assert {number: one for number, one in enumerate(told, 1) if one} == {
+        INDIRECT_MIN: [Unreachable(peer)],
+        SIGNS_MIN: [Unreachable(me, Fault.DATAGRAMS.value)],
+    }
     assert bench.swim.statistics().unreachable == 2
     assert notifications(probe(bench, way="straight")) == [Reachable(me), Reachable(peer)]
     assert notifications(probe(bench, way="straight")) == []

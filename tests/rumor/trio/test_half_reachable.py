@@ -75,9 +75,54 @@ async def test_a_member_behind_a_firewall_reports_it(autojump_clock, caplog, fir
         assert all("m4 unreachable" in text and "firewall" in text for text in warnings(caplog))
 
         firewall.clear()
-        await publish_large_records()
+        await trio.sleep(60)  # the members soon have nothing to exchange
         assert "m4" in [one.member.name for one in victim.only(Reachable)]
         assert 0 == victim.agent.statistics().swim.unreachable
+
+
+@pytest.mark.parametrize("fault", [Fault.STREAMS_IN, Fault.STREAMS_OUT])
+@pytest.mark.parametrize("end", ["firewall", "others"])
+async def test_the_report_ends_in_an_idle_cluster(autojump_clock, firewall, fault, end):
+    """No exchange is needed after the firewall, or the other member, has gone."""
+    async with open_cluster() as cluster:
+        other, victim = await cluster.start(0), await cluster.start(4)
+        await trio.sleep(12)
+        firewall.add(fault)
+        owner = victim if fault is Fault.STREAMS_IN else other
+        await owner.agent.publish("large", bytes(4_000))
+        await trio.sleep(60)
+        assert {fault.value} == causes(victim)
+
+        if end == "firewall":
+            firewall.clear()
+        else:
+            await cluster.kill(other)
+        await trio.sleep(30)
+        assert 0 == victim.agent.statistics().swim.unreachable
+
+
+async def test_one_failed_stream_between_two_members_is_not_taken_for_it(autojump_clock, firewall):
+    """There is no third member whose streams could disprove it."""
+    async with open_cluster() as cluster:
+        other, victim = await cluster.start(0), await cluster.start(4)
+        firewall.update({Fault.STREAMS_IN, Fault.STREAMS_OUT})
+        await other.agent.publish("large", bytes(4_000))
+        await trio.sleep(2)
+        firewall.clear()
+        await trio.sleep(60)
+
+        assert [set(), set()] == [causes(other), causes(victim)]
+
+
+@pytest.mark.long
+async def test_a_lossy_network_is_not_taken_for_a_firewall(autojump_clock):
+    """Now and then several probes in a row are answered over TCP only."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(4)
+        cluster.network.random, cluster.network.loss = Random(1), 0.3
+        await trio.sleep(600)
+
+        assert [set()] * 4 == [causes(member) for member in members]
 
 
 async def test_a_member_without_streams_learns_of_lost_events(autojump_clock, firewall):

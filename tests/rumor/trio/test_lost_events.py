@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import trio
 
-from rumor import Config, Failed, Overloaded, UserEvent
+from rumor import Config, Failed, Left, Overloaded, UserEvent
 from rumor.core import ledger
 from tests.rumor.trio.watched import Watched, open_cluster
 
@@ -143,8 +143,9 @@ async def test_a_full_ledger_keeps_the_latest_senders(autojump_clock, monkeypatc
         assert ann.agent._swim.event_counts == bob.agent._swim.event_counts
 
 
+@pytest.mark.parametrize("is_cut_off", [True, False], ids=["late join", "join before subscribe"])
 async def test_a_member_with_a_snapshot_learns_what_it_lost_while_it_was_down(
-    autojump_clock, tmp_path
+    autojump_clock, tmp_path, is_cut_off
 ):
     """The events that its predecessor has delivered are neither delivered nor reported."""
     async with open_cluster() as cluster:
@@ -152,10 +153,55 @@ async def test_a_member_with_a_snapshot_learns_what_it_lost_while_it_was_down(
         bob = await cluster.start(1, config=SMALL, snapshot=tmp_path / "bob")
         await send(ann, 30)
         await cluster.kill(bob)
-        cluster.network.cut([ann.agent.address])
+        cluster.network.cut([ann.agent.address] if is_cut_off else [])
+        await cluster.start(2, config=SMALL)
         await send(ann, 20)
         bob = await cluster.start(1, config=SMALL, snapshot=tmp_path / "bob")
         cluster.network.heal()
         await trio.sleep(15)
 
         assert (16, 4) == bob.account
+
+
+async def test_a_leave_message_tells_of_events_that_have_reached_nobody(autojump_clock):
+    """The link returns after the last datagram with the event, and before `leave` gives up."""
+    async with open_cluster() as cluster:
+        ann, bob, cem = await cluster.boot(3)
+        cluster.network.cut([cem.agent.address])
+        await cem.agent.broadcast("last")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cem.agent.leave)
+            await trio.sleep(1.2)
+            cluster.network.heal()
+        await cluster.kill(cem)
+        await trio.sleep(15)
+
+        assert [(1, 1)] * 2 == [(len(one.only(Left)), sum(one.account)) for one in (ann, bob)]
+
+
+async def test_the_events_of_one_side_of_a_partition_do_not_displace_those_of_the_other(
+    autojump_clock,
+):
+    """Each side remembers its own events, but has no room for both."""
+    async with open_cluster() as cluster:
+        ann, bob = await cluster.boot(2, config=SMALL)
+        cluster.network.cut([ann.agent.address])
+        await trio.sleep(30)
+        await send(ann, 12)
+        await send(bob, 12)
+        cluster.network.heal()
+        await trio.sleep(15)
+
+        assert [(24, 0), (24, 0)] == [ann.account, bob.account]
+
+
+async def test_a_subscription_has_room_for_all_events_of_an_exchange(autojump_clock):
+    """They arrive in one step, so that even a fast reader cannot keep up."""
+    async with open_cluster() as cluster:
+        config = Config(events_max=2_000)
+        ann, bob = [await cluster.start(number, config=config, seeds=[]) for number in range(2)]
+        await send(ann, 1_100, pause=0)
+        await bob.agent.join([ann.agent.address])
+        await trio.sleep(0.01)
+
+        assert (1_100, 0) == bob.account
