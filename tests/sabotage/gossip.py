@@ -342,7 +342,7 @@ def health_without_bound(patch: pytest.MonkeyPatch) -> None:
 @broken(named("test_probe.py::test_a_failed_probe_and_each_missing_nack_worsen_local_health"))
 def dead_helpers_count(patch: pytest.MonkeyPatch) -> None:
     """The silence of dead members worsens local health, so that a mass failure is detected late."""
-    patch.setattr(Awareness, "note_silence", lambda awareness, _: awareness.worsen())
+    patch.setattr(Awareness, "note_silence", lambda awareness, *_: awareness.worsen())
 
 
 # --- anti-entropy, reconnecting and leaving ---------------------------------------------------

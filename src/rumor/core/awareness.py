@@ -9,10 +9,11 @@ the interval and the timeout of its probes by one more interval.
 These are the rules of the paper. Some implementations count a failed probe only by the missing
 nacks, and stretch the interval but not the timeout. We differ in two rules:
 
-- A missing ack or nack counts only when the member that owed it proves to be alive: it answers
-  late, sends another ping or answer, or refutes a suspicion. The silence of a dead member says
+- A failed probe and its missing nacks count only when the target proves to be alive: it answers
+  late, sends another ping or answer, or refutes a suspicion. The silence of dead members says
   nothing about this one. By the paper's rule the survivors of a mass failure probe nine times less
-  often, just when they have the most to detect.
+  often, just when they have the most to detect. But a probe that this member itself has ended late
+  counts at once, because the member is then known to be slow.
 - A member that is alone has no target to probe, so its score falls by one in each period.
 """
 
@@ -30,14 +31,16 @@ class Awareness:
     score_max: int
     score: int = 0
     silent: dict[Name, int] = field(factory=dict)
-    """The number of missing answers of each living member that was not heard from since."""
+    """The living members that owe an answer, each with the points of its failed probes."""
 
-    def note_silence(self, name: Name) -> None:
-        """Note a missing answer, which does not count yet."""
-        self.silent[name] = self.silent.get(name, 0) + 1
+    def note_silence(self, target: Name, helpers: list[Name]) -> None:
+        """Note a failed probe and the helpers that did not answer; it does not count yet."""
+        self.silent[target] = self.silent.get(target, 0) + 1 + len(helpers)
+        for helper in helpers:
+            self.silent.setdefault(helper, 0)
 
     def note_alive(self, name: Name) -> None:
-        """Count the missing answers of a member that has proved to be alive."""
+        """Count the failed probes of a member that has proved to be alive."""
         if name in self.silent:
             self.worsen(self.silent.pop(name))
 

@@ -250,9 +250,11 @@ def _fail(state: State, probe: Probe) -> None:
     if (target.address, target.run_id) != (probe.address, probe.run_id):
         return  # it has moved or restarted, and the ping went to its former process
     state.counts.probes_failed += 1
-    state.awareness.note_silence(probe.target)
-    for helper, has_answered in probe.helpers.items():
-        if not has_answered and is_live(state, helper):
-            state.awareness.note_silence(helper)
+    helpers = [name for name, has_answered in probe.helpers.items() if not has_answered]
+    config = state.config
+    if state.now > probe.started + probe.scale * config.probe_interval + config.probe_timeout:
+        state.awareness.worsen(1 + len(helpers))  # the probe ends late, so this member is slow
+    else:
+        state.awareness.note_silence(probe.target, [one for one in helpers if is_live(state, one)])
     if not state.has_left:
         accuse(state, target.name, since=probe.started)

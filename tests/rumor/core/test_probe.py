@@ -167,7 +167,7 @@ def test_a_paused_process_does_not_accuse_before_helpers_had_their_time() -> Non
 
 @pytest.mark.parametrize(("nacks", "score"), [(0, 4), (1, 3), (2, 2), (3, 1)])
 def test_a_failed_probe_and_each_missing_nack_worsen_local_health(nacks: int, score: int) -> None:
-    """A nack shows that our link works. Each helper that was asked counts once, if it is alive."""
+    """A nack shows that our link works. Each silent helper counts once, if the target lives."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     start = bench.now
@@ -182,6 +182,17 @@ def test_a_failed_probe_and_each_missing_nack_worsen_local_health(nacks: int, sc
         bench.hear(message=Nack(ping.sequence, name))
     bench.hear(alive(ping.target, 1))
     assert bench.swim.statistics().health_score == score
+
+
+def test_a_probe_that_ends_late_worsens_local_health_at_once() -> None:
+    """A member that is slow cannot wait for proof: it would not read that in time either."""
+    bench = Bench(*"abcdef", config=CALM)
+    until_ping(bench)
+    start = bench.now
+    bench.run(start + 0.5)
+    bench.step(now=start + 1.6)
+
+    assert bench.swim.statistics().health_score == 4
 
 
 def test_a_silent_helper_is_probed_next_and_not_asked_again() -> None:

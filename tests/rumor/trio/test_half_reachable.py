@@ -86,10 +86,11 @@ async def test_the_report_ends_in_an_idle_cluster(autojump_clock, firewall, faul
     """No exchange is needed after the firewall, or the other member, has gone."""
     async with open_cluster() as cluster:
         other, victim = await cluster.start(0), await cluster.start(4)
-        await trio.sleep(12)
         firewall.add(fault)
-        owner = victim if fault is Fault.STREAMS_IN else other
-        await owner.agent.publish("large", bytes(4_000))
+        for number in range(5):
+            for member in (other, victim):
+                await member.agent.publish("large", bytes([number]) * 4_000)
+                await trio.sleep(2)
         await trio.sleep(60)
         assert {fault.value} == causes(victim)
 

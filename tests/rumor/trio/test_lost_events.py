@@ -166,7 +166,7 @@ async def test_a_member_with_a_snapshot_learns_what_it_lost_while_it_was_down(
 async def test_a_leave_message_tells_of_events_that_have_reached_nobody(autojump_clock):
     """The link returns after the last datagram with the event, and before `leave` gives up."""
     async with open_cluster() as cluster:
-        ann, bob, cem = await cluster.boot(3)
+        ann, cem, bob, *_ = await cluster.boot(6)
         cluster.network.cut([cem.agent.address])
         await cem.agent.broadcast("last")
         async with trio.open_nursery() as nursery:

@@ -11,7 +11,7 @@ probes, members carry as much metadata, and exchanges are as rare. Each draw of 
 every arm with the same blocked members, so that arms are compared on equal terms.
 
 What we add to the papers (:mod:`rumor.core.isolation`) is switched off. One difference remains:
-only the silence of living members counts against local health (:mod:`rumor.core.awareness`).
+a punctual probe of a dead member does not worsen local health (:mod:`rumor.core.awareness`).
 
 The paper runs the whole grid of C x D x I ten times, 4,320 runs of each arm. Here a seed is a
 balanced part of the grid, 18 cells by a fixed pattern (:func:`cells`): each C twice, with a short
