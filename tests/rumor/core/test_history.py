@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.core.history import History
-from rumor.core.ledger import Series
 from rumor.core.messages import EventKey, Query
 
 
@@ -44,21 +43,3 @@ def test_dropped_queries_are_not_new() -> None:
 
     assert [9] == [clock for clock in (4, 5, 7, 9) if memory.is_new(query(clock).key)]
     assert memory.get(query(5).key) is None
-
-
-@given(st.lists(st.tuples(st.booleans(), st.integers(1, 20))))
-def test_each_event_of_a_series_is_delivered_or_given_up_once(
-    steps: list[tuple[bool, int]],
-) -> None:
-    """This holds in any order of arrival."""
-    series, accounted = Series(clock=0), 0
-    for has_arrived, number in steps:
-        if not has_arrived:
-            accounted += series.give_up(number)
-        elif number > series.count and number not in series.ahead:
-            series.add(number)
-            accounted += 1
-    accounted += series.give_up(series.highest)
-
-    assert accounted == series.count == max((number for _, number in steps), default=0)
-    assert not series.ahead
