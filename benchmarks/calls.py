@@ -60,11 +60,14 @@ COLUMNS = Columns(
 )
 NOTES = {
     "etcd": "etcd has its default settings, and the client aetcd for asyncio.",
-    "PySyncObj": "PySyncObj acknowledges writes without a sync, and has no linearizable reads. Its "
+    "PySyncObj": "PySyncObj acknowledges writes without a sync, only counts them here, and has "
+    "no linearizable reads. Its "
     "callers are callbacks, and each row has the faster of two tuned settings, "
     "with and without batches.",
     "hashicorp": "hashicorp is hashicorp/raft with raft-wal, whose callers are goroutines.",
 }
+LABELS = {"PySyncObj": "PySyncObj, which does not sync"}
+"""A plot may be shown without the notes."""
 Runs = list[dict[str, Any]]
 
 
@@ -217,6 +220,7 @@ def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
         groups = {}
         for row in own:
             peer = {row["peer"]: row["peer_rate"]} if "peer" in row else {}
+            peer = {LABELS.get(name, name): rate for name, rate in peer.items()}
             groups[callers_text(row["callers"])] = {"quorum": row["ops_s"], **peer}
         charts.append(Bars(groups, name, "calls per second"))
     draw_charts(path, *charts, columns=min(2, len(charts)))

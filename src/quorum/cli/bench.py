@@ -40,7 +40,7 @@ from quorum.bench.show import (
 )
 from quorum.errors import QuorumError
 from quorum.loading import load_object
-from quorum.objects.replicated_object import Replicated
+from quorum.objects.replicated_object import with_sessions
 from quorumkit.nursery import background_tasks
 from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
 
@@ -65,7 +65,7 @@ def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
         state = load_object(options.state)
-        Replicated(state)  # it refuses a class that no server would run
+        with_sessions(state)  # it refuses a class that no server would run
         calls = [Call(text, state) for text in options.calls or _made_up(state)]
         rows = trio.run(_measure_until_signal, calls, options)
     except (Failed, QuorumError, OSError) as error:
