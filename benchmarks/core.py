@@ -28,7 +28,7 @@ from statistics import median
 from typing import Any
 
 from quorum import Sessions
-from quorum.config import Config, tuned
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Apply, Persist, Role, Send, Snapshot
 from quorum.core.events import Applied, Compacted, Event, Persisted, Proposed, Received, Recovered
 from quorum.core.messages import Entries, Members, NodeId, SnapshotMark
@@ -44,7 +44,9 @@ CLIENTS = 100
 TURN = 1e-4
 """Seconds of the group's own time that a proposal takes."""
 
-ON = Config(lease_drift=0.1, forward=True, snapshot_entries=10_000, tail_entries=1_000)
+ON = Config(
+    lease_drift=0.1, forward=True, tail_entries=1_000, tuning=Tuning(snapshot_entries=10_000)
+)
 """PreVote, CheckQuorum, stickiness, leases, forwarding, windows and limits by count and bytes."""
 
 NEVER_MET = 1 << 60
@@ -186,7 +188,7 @@ class Load:
 
 def bytes_per_entry(entries: int) -> float:
     """Return a server's memory use per entry of 128 bytes, including the payload."""
-    group = Group(Config(snapshot_entries=10 * entries))
+    group = Group(Config(tuning=Tuning(snapshot_entries=10 * entries)))
     tracemalloc.start()
     before, _ = tracemalloc.get_traced_memory()
     for k in range(entries // 100):

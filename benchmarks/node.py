@@ -40,6 +40,7 @@ from quorum import (
     open_server,
 )
 from quorum.bench.load import Window, node_parser, say
+from quorum.config import tuned
 from quorum.storage import Storage
 
 MEBIBYTE = 1 << 20
@@ -173,7 +174,7 @@ async def serve(options: argparse.Namespace) -> None:
     links = TcpLinks(name, "benchmark", listen=(host, int(port)), addresses=addresses)
     machine = Null(state=options.state)
     config = evolve(Config.lan(), lease_drift=0.1 if options.lease else None)
-    config = evolve(config, snapshot_entries=options.snapshot_entries)
+    config = tuned(config, snapshot_entries=options.snapshot_entries)
     async with (
         open_server(name, machine, storage=storage, links=links, config=config) as server,
         trio.open_nursery() as nursery,
@@ -190,7 +191,7 @@ def main() -> None:
     parser.add_argument("--memory", action="store_true", help="write nothing to disk")
     parser.add_argument("--lease", action="store_true", help="reads may trust a leader's lease")
     parser.add_argument("--state", type=int, default=0, help="MiB of state in every snapshot")
-    parser.add_argument("--snapshot-entries", type=int, default=Config().snapshot_entries)
+    parser.add_argument("--snapshot-entries", type=int, default=None)
     trio.run(serve, parser.parse_args())
 
 

@@ -37,6 +37,7 @@ from catalog import AgentConfig, Status
 from catalog.features.local import probes
 from quorum import Config, JournalStorage, Members, SnapshotFailed, TcpLinks, open_replica
 from quorum.batteries import Counter
+from quorum.config import Tuning
 from quorum.core.messages import SnapshotMark
 from quorumkit.system import IS_WINDOWS
 from rumor.trio.ports import open_sockets
@@ -152,7 +153,7 @@ async def test_a_late_server_gets_a_snapshot_over_tcp_and_all_restart(tmp_path):
     """Segments and snapshots are made, sent, replaced and removed while the servers run."""
     ports = dict(zip(("ann", "bob", "cem"), free_ports(3), strict=True))
     peers = tuple((name, f"127.0.0.1:{port}") for name, port in ports.items())
-    config = Config(snapshot_entries=10, tail_entries=2)
+    config = Config(tail_entries=2, tuning=Tuning(snapshot_entries=10))
 
     def server(name):
         members = Members(voters=tuple(ports), addresses=peers)

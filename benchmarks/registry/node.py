@@ -30,6 +30,7 @@ from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
 from catalog_agent.registry import open_agent
 from quorum.bench.load import node_parser, say
+from quorumkit.system import switch_threads_often
 
 VALUE = b"v" * 128
 KEYS = 1000
@@ -104,6 +105,7 @@ def main() -> None:
     parser.add_argument("--client", default="", help="be a client agent, and listen there")
     logging.basicConfig(level=logging.ERROR)
     tune_collector()  # as `catalog agent` does
+    switch_threads_often()
     trio.run(serve, parser.parse_args())
 
 

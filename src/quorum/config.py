@@ -27,6 +27,8 @@ class Tuning:
             leader sends rounds only to a majority. The other followers receive a batch after at
             most four times `commit_delay`. This saves messages and syncs; `commit_delay=0` disables
             it.
+        snapshot_entries: also take a snapshot after each so many entries. In a simulation no log is
+            expensive to apply, and this makes snapshots happen at known indexes.
         entries_max: entries in one AppendEntries message.
         message_bytes_max: payload bytes in one AppendEntries message. A larger entry is sent alone.
         inflight_max: AppendEntries messages without a reply that a leader sends to one follower.
@@ -44,6 +46,7 @@ class Tuning:
     pre_vote: bool = True
     check_quorum: bool = True
     stamp_interval: float | None = None
+    snapshot_entries: int | None = None
     thrifty_after: int = 64
     entries_max: int = 1024
     message_bytes_max: int = 1 << 20
@@ -55,6 +58,8 @@ class Tuning:
 
     def __attrs_post_init__(self) -> None:
         _check_types_and_counts(self)
+        if self.snapshot_entries is not None and self.snapshot_entries < 1:
+            raise ConfigError(f"snapshot_entries is {self.snapshot_entries}, must be at least 1")
         if self.stamp_interval is not None and self.stamp_interval <= 0:
             raise ConfigError(f"stamp_interval is {self.stamp_interval} s, must be above 0")
 
@@ -96,8 +101,8 @@ class Config:
             yet. Above it, commands raise `Overloaded`, and a follower takes no further entries. It
             should exceed `snapshot_bytes`, which a restart applies again.
         command_bytes_max: size of one command, at most 64 MiB. A larger one raises `ValueError`.
-        snapshot_entries: entries that are applied between two snapshots.
-        snapshot_bytes: payload bytes that are applied between two snapshots, if that happens first.
+        snapshot_bytes: size of the applied entries after which a snapshot is taken at the latest.
+            Usually one is taken sooner: when applying them again would make a restart slow.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little
             behind needs no snapshot. Fewer are kept if they exceed `snapshot_bytes`.
         catch_up_bytes_max: memory for older entries that a leader keeps beyond `tail_entries`,
@@ -120,7 +125,6 @@ class Config:
     commit_delay: float = 0.005
     unapplied_bytes_max: int = 512 << 20
     command_bytes_max: int = 8 << 20
-    snapshot_entries: int = 100_000
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
     catch_up_bytes_max: int = 1 << 30

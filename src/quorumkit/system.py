@@ -52,6 +52,18 @@ _WINSOCK_ERRORS: Final = range(10_000, 12_000)
 _SEEKING: Final = Lock()
 """Makes a seek and the following read or write one step, on a system without `pread`."""
 
+SWITCH_SECONDS: Final = 0.0002
+"""See `switch_threads_often`. Python's default is 5 ms."""
+
+
+def switch_threads_often() -> None:
+    """Let a thread that computes, as for a snapshot, delay the event loop only briefly.
+
+    After each system call the loop waits for the interpreter's lock for up to one switch interval.
+    That belongs to the whole process, so only our own programs call this, and never the library.
+    """
+    sys.setswitchinterval(SWITCH_SECONDS)
+
 
 def describe_errno(number: int) -> str:
     """Return the system's text for an error like `os.strerror`, also for a socket on Windows."""

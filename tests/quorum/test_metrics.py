@@ -8,7 +8,6 @@ from pathlib import Path
 import attrs
 import pytest
 import trio
-from attrs import evolve
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -16,6 +15,7 @@ import quorum
 from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
 from quorum.blocking import open_replica
+from quorum.config import tuned
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.trio.counters import Counters
 from tests.quorum.trio.test_batches import Notes
@@ -99,7 +99,7 @@ async def test_calls_are_counted_with_their_errors_and_times():
 
 async def test_transfers_of_snapshots_are_counted(autojump_clock, cluster):
     """Failed, confirmed and received transfers have separate counters."""
-    cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()
     laggard = cluster.followers(leader)[0].id

@@ -24,7 +24,7 @@ PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.
 PLAIN = Config(tuning=Tuning(pre_vote=False, check_quorum=False))
 """Raft as in the paper: a leader that was cut off goes on believing that it leads."""
 
-LEASES = Config(lease_drift=2.0, snapshot_entries=40, tail_entries=2, tuning=Tuning(entries_max=8))
+LEASES = Config(lease_drift=2.0, tail_entries=2, tuning=Tuning(snapshot_entries=40, entries_max=8))
 """Reads under a lease, although the fastest clock may be three times as fast as the slowest."""
 
 DRIFTING = Faults(timed=("leader cut off",), interval=3.0, drift=0.5)

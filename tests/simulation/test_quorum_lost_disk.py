@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from attrs import define, evolve
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.events import MembersProposed
 from quorum.core.messages import Members
 from tests.simulation.raft.world.faults import Faults, Pace
@@ -95,7 +95,7 @@ class DiskLoss(Nemesis):
 
 def trial(seed: int, *, steps: int) -> tuple[Trial, DiskLoss]:
     random = Random(seed)
-    config = Config(snapshot_entries=50, tail_entries=5)
+    config = Config(tail_entries=5, tuning=Tuning(snapshot_entries=50))
     world = World(
         random,
         members=Members(voters=VOTERS),

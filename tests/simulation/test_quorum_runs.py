@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.messages import Members
 from quorum.machine.state_machine import CommandMachine
 from quorum.storage.journal_files import JournalFiles
@@ -147,7 +147,10 @@ def test_a_snapshot_in_chunks_must_not_see_what_comes_later(copies):
 
             return put_in_place
 
-    faults, config = Faults(timed=("crash",), interval=0.5), Config(snapshot_entries=5)
+    faults, config = (
+        Faults(timed=("crash",), interval=0.5),
+        Config(tuning=Tuning(snapshot_entries=5)),
+    )
     found = []
     for seed in range(1, 5 if copies else 30):
         report = run(seed, steps=600, machine=Chunked, command=words, faults=faults, config=config)

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from catalog.rpc.codec import MESSAGE_BYTES_MAX, dumps
 from catalog.store.command import Applied, Command
+from catalog.store.restore import PENDING_RESTORE
 from catalog.store.snapshot import HEADER
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import AppliedFormat
@@ -85,6 +86,10 @@ class StoreMachine(StateMachine):
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `ReplicatedStore.restore_chunks`."""
         return Context().run(self._db.restore_chunks, chunks)
+
+    def is_loading(self) -> bool:
+        """Return true while the chunks of a backup arrive."""
+        return bool(self._db[PENDING_RESTORE].chunks)
 
     def state_digest(self) -> bytes | Iterator[bytes]:
         """See `ReplicatedStore.state_digest`."""

@@ -32,6 +32,7 @@ from catalog.node.feature import Feature
 from catalog.node.running import RunningNode
 from catalog.node.server import RunningServer
 from catalog.testing.network import Network, Transports
+from quorum.config import Tuning
 from quorumkit.addresses import Address, format_address
 from quorumkit.nursery import background_tasks
 from quorumkit.simulation.scheduling import without_threads
@@ -41,7 +42,7 @@ LOOK_SECONDS: Final = 0.1
 WAIT_SECONDS_MAX: Final = 120.0
 """Virtual time after which `Cluster.leader` and `Cluster.settle` give up."""
 RAFT: Final = quorum.Config(
-    heartbeat=0.1, election_timeout=0.6, snapshot_entries=40, tail_entries=10
+    heartbeat=0.1, election_timeout=0.6, tail_entries=10, tuning=Tuning(snapshot_entries=40)
 )
 """Snapshots are so frequent that a server that was away restores one."""
 

@@ -36,7 +36,7 @@ from quorum.trio.serve import serve
 from quorumkit.addresses import parse_address
 from quorumkit.listeners import open_tcp_listeners
 from quorumkit.nursery import background_tasks
-from quorumkit.system import STOP_SIGNALS
+from quorumkit.system import STOP_SIGNALS, switch_threads_often
 
 ONLY_NAME: Final = "n1"
 """The default name of a server that is a cluster by itself."""
@@ -59,6 +59,7 @@ def run(options: Namespace) -> int:
 async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] | None) -> None:
     with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
         async with serve(state, **settings) as replica, background_tasks() as nursery:
+            switch_threads_often()
             if http is not None:
                 listeners = await open_tcp_listeners(http)
                 nursery.start_soon(

@@ -1,8 +1,10 @@
 """Log compaction and InstallSnapshot (§7). The core handles the marks; drivers move the data.
 
-A server takes a snapshot when it has applied enough entries since the last one. When the snapshot
-is durable, the core drops the log before it, except for a tail for followers that are a little
-behind. A snapshot of the leader is complete and durable on this server's disk before the core
+A server takes a snapshot when it has applied enough bytes since the last one, or when its driver
+asks, because it has measured that the log is expensive to apply. When the snapshot is durable, the
+core drops the log before it, except for a tail for followers that are a little behind.
+
+A snapshot of the leader is complete and durable on this server's disk before the core
 learns of it. It replaces the log and the state of the machine, unless this server has all of these
 entries already.
 """
@@ -13,7 +15,7 @@ from quorum.core.effects import Restore, Snapshot, Trim
 from quorum.core.events import SnapshotArrived, SnapshotSent
 from quorum.core.extensions import readiness
 from quorum.core.extensions.backlog import ENTRY_BYTES
-from quorum.core.messages import Index, InstallSnapshot, NodeId, SnapshotMark
+from quorum.core.messages import Index, InstallSnapshot, Members, NodeId, SnapshotMark
 from quorum.core.progress import Mode
 from quorum.core.replication import follow
 from quorum.core.state import State
@@ -23,12 +25,10 @@ CATCH_UP_TIMEOUTS = 60
 
 
 def take_if_due(state: State) -> None:
-    """Order a snapshot when the log since the last one is long or large enough, or on request."""
+    """Order a snapshot when the log since the last one is large enough, or on request."""
     if state.snapshotting or state.applying == 0:
         return
-    if state.applying >= state.snapshot_due:
-        state.snapshot_due = _next_turn(state)
-    is_due = state.applying >= state.snapshot_due or _is_large(state)
+    is_due = _is_large(state) or _is_long(state)
     # On request the same state is saved again: its file may be damaged.
     if state.snapshot_requested or (is_due and state.applying > state.log.mark.index):
         state.snapshotting, state.snapshot_requested = True, False
@@ -36,29 +36,32 @@ def take_if_due(state: State) -> None:
         state.out.append(Snapshot(state.log.mark_at(state.applying)))
 
 
-def _next_turn(state: State) -> Index:
-    """Return the index at which this server takes its next snapshot.
-
-    A snapshot of a large state is expensive. So the servers take turns: in each interval of
-    `snapshot_entries` entries, each server has an index of its own.
-    """
-    interval = state.config.snapshot_entries
+def _is_long(state: State) -> bool:
+    """Return whether a test wants a snapshot. Each server has its own index in each interval."""
+    interval = state.config.tuning.snapshot_entries
+    if interval is None:
+        return False
     turn = _share(state, interval)
-    intervals = (state.log.mark.index - turn) // interval + 1
-    return intervals * interval + turn
+    return (state.applying - turn) // interval > (state.log.mark.index - turn) // interval
 
 
 def _is_large(state: State) -> bool:
     """Return whether the applied bytes call for a snapshot. Each server has its own threshold."""
-    left = state.config.snapshot_bytes - state.unsnapshotted_bytes
+    entries = state.applying - state.log.mark.index
+    left = state.config.snapshot_bytes - state.unsnapshotted_bytes - ENTRY_BYTES * entries
     spread = state.config.snapshot_bytes // 2
     return left <= spread and left <= _share(state, spread)
 
 
 def _share(state: State, whole: int) -> int:
     """Return this server's place when all servers are spread evenly from 0 to `whole`."""
-    servers = state.log.members.everyone
-    return whole * servers.index(state.id) // len(servers) if state.id in servers else 0
+    members = state.log.members
+    return whole * turn_of(state.id, members) // max(1, len(members.everyone))
+
+
+def turn_of(server: NodeId, members: Members) -> int:
+    """Return the number of servers that take their snapshots before this one."""
+    return members.everyone.index(server) if server in members.everyone else 0
 
 
 def entries_needed(state: State, stop: Index, tail: int) -> int:

@@ -273,8 +273,6 @@ class State:
     sending: dict[NodeId, None] = field(factory=dict)
     """Peers to which a snapshot is being sent. A transfer can outlast the term that began it."""
     snapshot_requested: bool = False
-    snapshot_due: Index = 0
-    """The next snapshot is due when this entry is applied. Computed again when that happens."""
     unsnapshotted_bytes: int = 0
     """Payload bytes that were applied since the last snapshot."""
 

@@ -242,6 +242,10 @@ class Sessions(StateMachine):
         """See `StateMachine.is_large`."""
         return self.machine.is_large()
 
+    def is_loading(self) -> bool:
+        """See `StateMachine.is_loading`."""
+        return self.machine.is_loading()
+
     def interrupt(self) -> None:
         """See `StateMachine.interrupt`."""
         self.machine.interrupt()

@@ -107,6 +107,14 @@ class StateMachine(ABC):
         """
         return False
 
+    def is_loading(self) -> bool:
+        """Return True while commands bring a new state in pieces: a snapshot would be useless.
+
+        Only `Config.snapshot_bytes` causes one meanwhile. The event loop calls this, even for a
+        machine `in_thread`.
+        """
+        return False
+
     def interrupt(self) -> None:
         """End the call under way in the machine's thread. A stopping server's loop calls this."""
 

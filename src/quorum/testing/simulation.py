@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 import trio
-from attrs import evolve, frozen
+from attrs import frozen
 
 from quorum.batteries import LeaseLost
-from quorum.config import Config
+from quorum.config import Config, tuned
 from quorum.core.messages import Members
 from quorum.errors import ProposalError, SessionExpired, Stopped
 from quorum.machine.sessions import Sessions
@@ -162,9 +162,9 @@ class _Plan:
 
     def _cluster(self, run: Run, nursery: trio.Nursery, reference: Reference) -> SimulatedCluster:
         config, random = self.config, run.random
-        config = evolve(
+        config = tuned(
             config,
-            snapshot_entries=min(config.snapshot_entries, random.choice((3, 10, 40))),
+            snapshot_entries=random.choice((3, 10, 40)),
             tail_entries=min(config.tail_entries, random.choice((0, 2, 10))),
             fork=False,
         )

@@ -95,6 +95,9 @@ class Applier:
         self._pending = pending
         self._inbox = inbox
         self._snapshots = snapshots
+        self._clock = trio.lowlevel.current_clock()
+        self._seconds = 0.0
+        """The time for the commands that are applied, and not yet reported."""
         self._digests = digests
         self._effects: deque[Order | _Started | DigestTaker] = deque()
         """The effects that wait. The `DigestTaker` among them stands for a digest."""
@@ -188,6 +191,7 @@ class Applier:
     async def run(self) -> None:
         """Perform the queued effects, until cancelled or until one fails."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._snapshots.schedule.run)
             if self._digests is not None:
                 self._digests.start(nursery, partial(self._order_digest, self._digests))
             while True:
@@ -256,6 +260,8 @@ class Applier:
     def _report(self, entries: Entries, results: Sequence[Any]) -> None:
         """Tell everybody who waits that the machine has applied these entries."""
         self.index = entries.last
+        self._snapshots.schedule.applied(len(results), self._seconds)
+        self._seconds = 0.0
         if self._digests is not None:
             self._digests.applied(entries, results)
         if self._host.observer is not None:
@@ -302,6 +308,7 @@ class Applier:
 
     def _apply_commands(self, run: Entries) -> Sequence[Any]:
         began = perf_counter()  # not trio's clock: it stands still in simulations
+        began_by_trio = self._clock.current_time()
         try:
             # This may run in a caller's task, whose context variables must not reach the machine.
             results = Context().run(self._machine.apply, run)
@@ -319,6 +326,7 @@ class Applier:
                 f"entries {run.first} to {run.last}; the server stops: correct the machine, then "
                 f"restart it"
             )
+        self._seconds += self._clock.current_time() - began_by_trio
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS and not self._is_threaded:
             log_event(
@@ -355,7 +363,9 @@ class Applier:
             raise
         try:
             await self._host.check_restorable(mark, snapshot)
+            began = trio.current_time()
             await self._put_in_place(mark, snapshot)
+            self._snapshots.schedule.restored(trio.current_time() - began)
         except (StorageError, MachineFailed):
             raise
         except Exception as error:

@@ -49,6 +49,7 @@ from quorum.core.messages import (
     SnapshotMark,
 )
 from quorum.core.raft import Raft
+from quorum.core.snapshots import turn_of
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
 from quorum.net.link import FindsCluster, Link
@@ -102,7 +103,14 @@ class Loop:
                 every=check,
                 has_peers=lambda: len(core.statistics().members.everyone) > 1,
             )
-        self.snapshots = SnapshotTaker(host, storage, offloader, self.inbox, self.counters)
+        self.snapshots = SnapshotTaker(
+            host,
+            storage,
+            offloader,
+            self.inbox,
+            self.counters,
+            turn=lambda: turn_of(self.id, core.statistics().members),
+        )
         self.applier = Applier(
             host,
             storage,

@@ -43,7 +43,6 @@ CHECKPOINT: Final = b"quorum.checkpoint/1\n"
 """The data of the snapshot that stands for the state of a machine on disk."""
 
 ON_DISK_DEFAULTS: Final = {
-    "snapshot_entries": 10_000,
     "snapshot_bytes": 16 << 20,
     "unapplied_bytes_max": 32 << 20,
 }

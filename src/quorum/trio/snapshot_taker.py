@@ -10,7 +10,7 @@ For a machine on disk a checkpoint is saved instead (see `quorum.trio.machine_ho
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from logging import ERROR, WARNING
 from time import perf_counter
@@ -31,6 +31,7 @@ from quorum.trio.futures import Waiter
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import CHECKPOINT, MachineHost
 from quorum.trio.offloader import Offloader
+from quorum.trio.snapshot_schedule import SnapshotSchedule
 
 RETRY_SECONDS_MIN = 10.0
 RETRY_SECONDS_MAX = 600.0
@@ -70,12 +71,15 @@ class SnapshotTaker:
         offloader: Offloader,
         inbox: Inbox,
         counters: Counters,
+        *,
+        turn: Callable[[], int] = lambda: 0,
     ) -> None:
         self._host, self._machine = host, host.machine
         self._storage = storage
         self._offloader = offloader
         self._inbox = inbox
         self._counters = counters
+        self.schedule = SnapshotSchedule(host.machine, inbox, turn)
         self._closed = False
         self._pause = RETRY_SECONDS_MIN
         """Seconds to wait after the next failure."""
@@ -111,6 +115,7 @@ class SnapshotTaker:
         """Take a snapshot, and save it in the background. Apply nothing until this returns."""
         self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
+        self.schedule.begun()
         if self._host.directory is not None:  # a failed sync must stop the server
             await self._host.call(partial(self._sync, mark))
             nursery.start_soon(self._save, mark, CHECKPOINT)
@@ -149,6 +154,7 @@ class SnapshotTaker:
 
     def skip(self, mark: SnapshotMark) -> None:
         """Do not take this snapshot; callers that wait get the next one."""
+        self.schedule.ended(is_saved=False)
         self._inbox.put(NotCompacted(mark))
         if self._waiters:
             self._inbox.put(SnapshotRequested())
@@ -187,6 +193,7 @@ class SnapshotTaker:
             await self._fail(mark, error)
             return
         self._pause = RETRY_SECONDS_MIN
+        self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
         is_full = getattr(self._storage, "is_full", False)
         self._inbox.put(Compacted(mark, keep_tail=self.drop_through is None and not is_full))
@@ -229,6 +236,7 @@ class SnapshotTaker:
             self._served.pop().fail(SnapshotFailed(*error.args))
         with trio.move_on_after(pause):
             await self._requested.wait()
+        self.schedule.ended(is_saved=False)
         self._inbox.put(NotCompacted(mark))
 
 

@@ -21,6 +21,7 @@ from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
 from catalog.store import restore as restoring
 from catalog.store.command import Refusal
+from catalog.store.machine import machine_of
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES, AppendChunk
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import encode
@@ -231,6 +232,17 @@ async def test_a_restore_wakes_all_readers(old, new):
         await trio.testing.wait_all_tasks_blocked()
         write(new, *chunks_of(old.to_bytes()))
     assert 3 == len(woken)
+
+
+def test_the_server_takes_no_snapshot_between_two_chunks(old, new):
+    """It would hold the old state and the chunks, which a restart must decode all the same."""
+    write(old, PutKey("large", bytes(SNAPSHOT_CHUNK_BYTES)))
+    *first, last = chunks_of(old.to_bytes())
+
+    write(new, *first)
+    assert machine_of(new).is_loading()
+    write(new, last)
+    assert not machine_of(new).is_loading()
 
 
 def test_a_damaged_snapshot_is_refused(new):

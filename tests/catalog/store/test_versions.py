@@ -133,7 +133,7 @@ async def test_a_rollback_is_possible_until_the_version_is_raised(autojump_clock
         for name in ("s1", "s2"):
             await restart(cluster, name, SECOND)
         await restart(cluster, "s3", evolve(SECOND, version=1))  # holds the version back
-        for _ in range(cluster.nodes["s1"].config.raft.snapshot_entries * 2):
+        for _ in range(cluster.nodes["s1"].config.raft.tuning.snapshot_entries * 2):
             total = await client.do(Add(1))
         assert all(server.raft.statistics().snapshot_index for server in cluster.servers)
 

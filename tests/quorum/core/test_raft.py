@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from math import inf
 
-from quorum.config import Config
+from quorum.config import Config, Tuning
 from quorum.core.effects import Announce, Apply, Effect, Persist, Restore, Role, Send, Snapshot
 from quorum.core.events import (
     Applied,
@@ -112,7 +112,7 @@ def test_role_changes_are_announced_once():
 
 def test_applying_and_snapshots_keep_their_order():
     """A snapshot at index n is ordered right after the entries up to n."""
-    config = Config(snapshot_entries=3)
+    config = Config(tuning=Tuning(snapshot_entries=3))
     server = Raft("a", Recovered(mark=ALONE), config, now=0.0, random=random.Random(1))
     lead(server)
     effects = server.step([Proposed(1, (b"x",) * 4)], now=9.0)

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorum.config import Config, tuned
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Apply, Persist, Restore, Send, Snapshot, Trim
 from quorum.core.events import (
     Applied,
@@ -32,7 +32,9 @@ from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
 
 NAMES = ("a", "b", "c")
 ABC = Members(voters=NAMES)
-CONFIG = Config(heartbeat=0.1, election_timeout=0.5, snapshot_entries=6, tail_entries=1)
+CONFIG = Config(
+    heartbeat=0.1, election_timeout=0.5, tail_entries=1, tuning=Tuning(snapshot_entries=6)
+)
 
 names = st.sampled_from(NAMES)
 

@@ -402,7 +402,7 @@ def test_an_answer_for_entries_that_were_never_sent_is_ignored(make_group):
 
 def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
     """This holds even if the follower has an old leader's entry at the lost entry's index."""
-    config = Config(snapshot_entries=3, tail_entries=0, tuning=Tuning(inflight_max=1))
+    config = Config(tail_entries=0, tuning=Tuning(snapshot_entries=3, inflight_max=1))
     group = make_group(config=config)
     group.elect("a")
     group.pass_time(1.0)

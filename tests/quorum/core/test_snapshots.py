@@ -24,7 +24,7 @@ from quorum.core.events import (
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.core.raft import Raft
 
-SMALL = Config(snapshot_entries=10, tail_entries=2)
+SMALL = Config(tail_entries=2, tuning=Tuning(snapshot_entries=10))
 ABC = Members(voters=("a", "b", "c"))
 
 
@@ -54,6 +54,18 @@ def test_large_entries_are_compacted_by_their_bytes(make_group):
 
     group.propose("a", b"x" * 1500)
     group.settle()
+
+    assert group.nodes["a"].statistics().snapshot_index > 0
+
+
+def test_empty_entries_count_towards_the_bytes(make_group):
+    """The log is bounded even if no driver asks for a snapshot."""
+    group = make_group(config=Config(snapshot_bytes=1000))
+    group.elect("a")
+
+    for _ in range(20):
+        group.propose("a", b"")
+        group.settle()
 
     assert group.nodes["a"].statistics().snapshot_index > 0
 
@@ -94,7 +106,7 @@ def test_a_follower_that_is_too_far_behind_gets_a_snapshot_and_then_entries(make
 def test_servers_take_their_snapshots_in_turns(make_group):
     """A snapshot of a large state is work, so in each interval every server has its own index."""
     group = make_group(
-        config=Config(snapshot_entries=30, tail_entries=0, tuning=Tuning(thrifty_after=1000))
+        config=Config(tail_entries=0, tuning=Tuning(snapshot_entries=30, thrifty_after=1000))
     )
     group.elect("a")
 
@@ -124,8 +136,8 @@ def test_a_snapshot_can_be_requested(make_group):
 @pytest.mark.parametrize(
     "config",
     [
-        Config(snapshot_entries=5, tail_entries=0),
-        Config(snapshot_bytes=5, snapshot_entries=10_000, tail_entries=0),
+        Config(tail_entries=0, tuning=Tuning(snapshot_entries=5)),
+        Config(snapshot_bytes=5, tail_entries=0, tuning=Tuning(snapshot_entries=10_000)),
     ],
 )
 def test_a_snapshot_that_was_not_saved_is_taken_again(config):
@@ -305,7 +317,7 @@ def test_a_lone_server_recovers_its_committed_entries_after_a_restart(make_group
 
 def test_a_snapshot_is_sent_to_a_newcomer_when_the_log_is_fully_compacted(make_group):
     """Nothing is left to send but the snapshot."""
-    group = make_group(config=Config(snapshot_entries=5, tail_entries=0))
+    group = make_group(config=Config(tail_entries=0, tuning=Tuning(snapshot_entries=5)))
     group.elect("a")
     fill(group, "a", 12)
     group.add("d", Members())
@@ -379,7 +391,7 @@ def test_a_rejection_from_before_the_snapshot_does_not_cause_another(make_group)
 
 def test_servers_take_snapshots_of_large_entries_at_different_times(make_group):
     """The limit in bytes would be reached at the same entry everywhere."""
-    group = make_group(config=Config(snapshot_bytes=60))
+    group = make_group(config=Config(snapshot_bytes=2000))
     group.elect("a")
     fill(group, "a", 40)
 
@@ -389,7 +401,7 @@ def test_servers_take_snapshots_of_large_entries_at_different_times(make_group):
 def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_group):
     """Its acknowledgements were late, so the leader began a transfer, which never ends here."""
     group = make_group(
-        config=Config(snapshot_entries=1000, tail_entries=5, tuning=Tuning(thrifty_after=1000))
+        config=Config(tail_entries=5, tuning=Tuning(snapshot_entries=1000, thrifty_after=1000))
     )
     group.elect("a")
     group.settle()

@@ -11,6 +11,7 @@ Messages wait until the script delivers them, and time stands still unless it sa
 from __future__ import annotations
 
 import random
+from ast import literal_eval
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -137,7 +138,7 @@ class Script:
         """Change a setting; before servers are added."""
         kind = type(getattr(Tuning() if hasattr(Tuning, setting) else Config(), setting))
         self.group.config = tuned(
-            self.group.config, **{setting: value == "yes" if kind is bool else kind(value)}
+            self.group.config, **{setting: value == "yes" if kind is bool else literal_eval(value)}
         )
 
     def on_add(self, *names: NodeId) -> None:

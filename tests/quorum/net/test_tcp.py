@@ -691,7 +691,7 @@ async def test_a_cluster_over_tcp_survives_its_leader(real_cluster):
 async def test_a_laggard_gets_a_snapshot_over_tcp(real_cluster):
     """The snapshot is sent on a separate connection."""
     cluster = real_cluster
-    cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
     addresses = tcp(cluster)
     await start_over_tcp(cluster, addresses, "ann", "bob", "cem")
     with trio.fail_after(20):
@@ -710,7 +710,7 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
 ):
     """A server that is stopped in the middle of a transfer begins with a clean directory."""
     cluster = real_cluster
-    cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
     cluster.make_storage = lambda name: JournalStorage(
         tmp_path / name, node=name, cluster="test", members=cluster.members, sync=False
     )

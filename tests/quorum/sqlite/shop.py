@@ -22,6 +22,7 @@ from quorum import (
     migration,
     open_replica,
 )
+from quorum.config import Tuning
 from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite import Database
 from quorum.testing.cluster import Cluster
@@ -30,7 +31,7 @@ NAMES = ("ann", "bob", "cem")
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
 
-SMALL_LOG = Config(snapshot_entries=10, tail_entries=2, campaign_at_start=True)
+SMALL_LOG = Config(tail_entries=2, campaign_at_start=True, tuning=Tuning(snapshot_entries=10))
 
 
 class Shop(Database):

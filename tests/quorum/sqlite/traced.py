@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import trio
-from attrs import define, evolve, field
+from attrs import define, field
 
+from quorum.config import tuned
 from tests.quorum.sqlite.shop import SMALL_LOG, Shop, ShopWithPrices, start_cluster, until
 
 CALLS = "openat,mkdir,write,pwrite64,ftruncate,truncate,fsync,fdatasync,rename,unlink"
@@ -27,7 +28,7 @@ async def main(directory: Path) -> None:
 
     It prints the number of items after each acknowledgement that depended on bob.
     """
-    config = evolve(SMALL_LOG, snapshot_entries=5, tail_entries=0, election_timeout=2.0)
+    config = tuned(SMALL_LOG, snapshot_entries=5, tail_entries=0, election_timeout=2.0)
     async with trio.open_nursery() as nursery:
         cluster = await start_cluster(nursery, directory, ShopWithPrices, config=config)
         ann = cluster.replicas["ann"]

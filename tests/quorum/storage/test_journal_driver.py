@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 import trio
-from attrs import evolve
 
 from quorum import JournalStorage, MemoryNetwork, StorageError, open_server
+from quorum.config import tuned
 
 
 @pytest.mark.long
@@ -14,7 +14,7 @@ from quorum import JournalStorage, MemoryNetwork, StorageError, open_server
 async def test_servers_come_back_from_their_journals(real_cluster, tmp_path, in_thread):
     """Stop all, start all: what was acknowledged is there, from log and from snapshots."""
     cluster = real_cluster
-    cluster.config = evolve(cluster.config, snapshot_entries=20, tail_entries=5)
+    cluster.config = tuned(cluster.config, snapshot_entries=20, tail_entries=5)
     cluster.make_storage = lambda name: JournalStorage(
         tmp_path / name,
         node=name,

@@ -34,6 +34,7 @@ from quorum import (
     TcpLinks,
     open_server,
 )
+from quorum.config import Tuning
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 from tests.simulation.raft.world.machines import Lists
 
@@ -44,8 +45,8 @@ CONFIG = Config(
     heartbeat=0.03,
     election_timeout=0.3,
     disk_grace=5.0,
-    snapshot_entries=150,
     tail_entries=20,
+    tuning=Tuning(snapshot_entries=150),
 )
 KILLS = 12
 SUCCESSES_MAX = 100

@@ -21,6 +21,7 @@ from quorum import (
     command,
     open_server,
 )
+from quorum.config import tuned
 from quorum.trio import applier
 from quorumkit.durable_files import write_durably
 from tests.quorum.conftest import Journal
@@ -139,7 +140,7 @@ async def test_a_follower_collects_entries_until_somebody_needs_them(
     nursery, tmp_path, monkeypatch, reason
 ):
     """Its thread is called rarely, but no reader waits for the end of the collection."""
-    config = evolve(SMALL_LOG, snapshot_entries=1000)
+    config = tuned(SMALL_LOG, snapshot_entries=1000)
     cluster = await start_cluster(nursery, tmp_path, SlowJournal, config=config)
     leader = await cluster.leader()
     follower = cluster.followers(leader)[0]

@@ -26,6 +26,7 @@ from quorum import (
     open_replica,
     open_server,
 )
+from quorum.config import Tuning
 from quorum.testing import open_cluster
 from quorum.trio import applier
 from quorum.trio.applier import SLOW_SECONDS
@@ -173,7 +174,7 @@ async def test_a_slow_snapshot_is_named_in_the_log(caplog, monkeypatch, autojump
     """The log line includes advice."""
     monkeypatch.setattr("quorum.trio.snapshot_taker.SLOW_SECONDS", 0.1)
     storage, link = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
-    config = Config(snapshot_entries=1)
+    config = Config(tuning=Tuning(snapshot_entries=1))
     async with open_server("ann", Heavy(), storage=storage, links=link, config=config) as server:
         await server.wait_leader()
         await server.propose(b"")

@@ -29,7 +29,7 @@ from quorum import (
     Superseded,
     open_server,
 )
-from quorum.config import tuned
+from quorum.config import Tuning, tuned
 from quorum.core.effects import Announce
 from quorum.core.events import Recovered
 from quorum.core.messages import AppendEntries
@@ -333,7 +333,7 @@ async def test_a_proposal_survives_its_leaders_fall_when_it_was_replicated(autoj
 
 async def test_a_proposal_that_a_snapshot_covers_is_indeterminate(autojump_clock, cluster):
     """The entry that would show its outcome is compacted, so the caller must read the state."""
-    cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=5, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)
@@ -562,7 +562,7 @@ async def test_leadership_can_be_handed_over(autojump_clock, cluster):
 
 async def test_snapshots_bring_a_laggard_up_to_date(autojump_clock, cluster):
     """A server that missed more than the kept tail gets the state instead of the log."""
-    cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=2)
+    cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=2)
     await cluster.start()
     leader = await cluster.leader()
     laggard = cluster.followers(leader)[0].id
@@ -636,7 +636,7 @@ async def test_a_machine_with_too_few_results_stops_its_server(autojump_clock, m
 async def test_a_machine_that_cannot_load_a_snapshot_stops_its_server(autojump_clock, machine):
     """Its state would not be the cluster's."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
-    config = Config(snapshot_entries=2)
+    config = Config(tuning=Tuning(snapshot_entries=2))
 
     async def run(machine):
         links = MemoryNetwork().link("ann")
@@ -679,7 +679,7 @@ async def test_a_link_that_fails_stops_its_server(autojump_clock, machine):
 
 async def test_a_snapshot_that_does_not_arrive_is_sent_again(autojump_clock, cluster, caplog):
     """The leader learns of each failure, and retries until the transfer succeeds."""
-    cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=5, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()
     laggard = cluster.followers(leader)[0].id

@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 import trio
-from attrs import evolve
 
 from quorum import (
     ChangeRefused,
@@ -32,6 +31,7 @@ from quorum import (
     open_server,
     open_session,
 )
+from quorum.config import tuned
 from quorum.machine.session_requests import Request, command_request, parse
 from quorum.trio.session import LazySession
 
@@ -256,7 +256,7 @@ async def test_a_command_is_applied_once_over_a_change_of_leaders_and_a_snapshot
     autojump_clock, cluster
 ):
     """A server that knows the session from a snapshot only gives the same result."""
-    cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
     cluster.limits["ttl_ms"] = 10**9  # an idle client gives up its results after a third of that
     await cluster.start()
     leader = await cluster.leader()
@@ -279,7 +279,7 @@ async def test_a_command_is_applied_once_over_a_change_of_leaders_and_a_snapshot
 
 async def test_a_command_is_applied_once_over_a_restart_of_all(autojump_clock, cluster):
     """Sessions and results are on the disks, as everything else; the same session goes on."""
-    cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=2)
+    cluster.config = tuned(cluster.config, snapshot_entries=5, tail_entries=2)
     await cluster.start()
     async with open_at(cluster) as session:
         for number in range(8):

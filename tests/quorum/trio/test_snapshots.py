@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import evolve
 
 from quorum import (
     CommandMachine,
@@ -26,12 +25,15 @@ from quorum import (
     StorageError,
     open_server,
 )
+from quorum.config import Tuning, tuned
 from quorum.core import Entry
 from quorum.storage import Storage
 from quorum.testing import FaultyDisk
 
 ALONE = Members(voters=("ann",))
-CONFIG = Config(heartbeat=0.02, election_timeout=0.15, snapshot_entries=20, tail_entries=0)
+CONFIG = Config(
+    heartbeat=0.02, election_timeout=0.15, tail_entries=0, tuning=Tuning(snapshot_entries=20)
+)
 
 
 class Chunked(CommandMachine):
@@ -187,7 +189,7 @@ async def test_a_state_without_a_snapshot_stops_nothing(make_storage, lines, com
 async def test_a_snapshot_can_be_taken_at_any_time(make_storage):
     """It has everything that was applied before; with nothing new it is saved once more."""
     machine = Chunked()
-    async with opened(machine, make_storage(), evolve(CONFIG, snapshot_entries=1000)) as server:
+    async with opened(machine, make_storage(), tuned(CONFIG, snapshot_entries=1000)) as server:
         assert 0 == await server.take_snapshot()
         await server.wait_leader()
         for number in range(3):

@@ -18,6 +18,7 @@ from quorum import (
     Sessions,
     open_server,
 )
+from quorum.config import tuned
 from quorum.core import Entry
 
 
@@ -59,7 +60,7 @@ async def test_a_refused_upgrade_names_the_old_members(autojump_clock, cluster, 
 
 async def test_three_servers_are_upgraded_one_by_one(autojump_clock, cluster, release):
     """The cluster stays available, and the replicas never diverge."""
-    cluster.config = evolve(cluster.config, snapshot_entries=8, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=8, tail_entries=0)
     cluster.make_machine = release(1)
     await cluster.start()
     leader = await cluster.leader()
@@ -120,7 +121,7 @@ async def test_a_server_that_is_too_old_for_its_snapshot_does_not_start(
     autojump_clock, cluster, release
 ):
     """This holds for its own snapshot, and for one that it receives when it joins."""
-    cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=0)
+    cluster.config = tuned(cluster.config, snapshot_entries=5, tail_entries=0)
     cluster.make_machine = release(2)
     await cluster.start()
     leader = await cluster.leader()

@@ -12,6 +12,7 @@ from random import Random
 import trio
 
 from quorum import Client, Config, connect
+from quorum.config import tuned
 from tests.simulation.api.checks import Holders, Items, Keys, Orders, require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, TIMEOUT, Host
 from tests.simulation.api.network import HERE, Network
@@ -30,7 +31,8 @@ class World:
 
     def __init__(self, random: Random, nursery: trio.Nursery, counts: Counter[str]) -> None:
         self.random, self.nursery, self.counts = random, nursery, counts
-        self.config = Config(
+        self.config = tuned(
+            Config(),
             heartbeat=0.75,
             election_timeout=2.0,
             disk_grace=3.0,

@@ -50,7 +50,7 @@ from tests.simulation.raft.world.invariants import Invariants, Violation
 from tests.simulation.raft.world.machines import Lists
 from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
 
-CONFIG = Config(snapshot_entries=6, tail_entries=1, commit_delay=0.01, tuning=Tuning(entries_max=2))
+CONFIG = Config(tail_entries=1, commit_delay=0.01, tuning=Tuning(snapshot_entries=6, entries_max=2))
 PATIENCE = 40.0
 """Virtual seconds in which each part of the script must succeed, whatever crashed."""
 

@@ -27,7 +27,7 @@ from tests.simulation.raft.world.bounds import check_bounds
 from tests.simulation.raft.world.invariants import Violation
 
 MEMBERS = Members(voters=("a", "b", "c"))
-CONFIG = Config(snapshot_entries=50, tail_entries=5, forward=True, tuning=Tuning(pending_max=32))
+CONFIG = Config(tail_entries=5, forward=True, tuning=Tuning(snapshot_entries=50, pending_max=32))
 DIRECTORY = Path("/data")
 SEGMENT_BYTES = 4096
 

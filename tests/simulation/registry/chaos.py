@@ -37,6 +37,7 @@ from catalog.config.autopilot import AutopilotConfig
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import DeregisterCheck, DeregisterService
+from quorum.config import Tuning
 from quorumkit.addresses import format_address
 from tests.catalog.features.local.comparison import difference
 from tests.simulation.raft.world.linearizability import unexplained
@@ -52,9 +53,9 @@ __all__ = ["Report", "Trial", "quiet", "report_of", "run"]
 RAFT = quorum.Config(
     heartbeat=0.1,
     election_timeout=0.6,
-    snapshot_entries=40,
     tail_entries=10,
     command_bytes_max=1 << 20,
+    tuning=Tuning(snapshot_entries=40),
 )
 CALM_SECONDS = 45.0
 """The length of the quiet phase, enough for sessions to expire and for anti-entropy to run."""

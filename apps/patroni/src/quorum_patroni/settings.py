@@ -16,7 +16,7 @@ RAFT: Final = {
     "election_timeout": 0.75,
     "campaign_at_start": True,
     "disk_grace": 5.0,
-    "snapshot_entries": 1000,
+    "snapshot_bytes": 1 << 20,
     "tail_entries": 200,
 }
 """Defaults for a small state and a few writes per second: little idle work, and a short log."""

@@ -8,6 +8,7 @@ import pytest
 
 from quorum import Config, ProtocolError
 from quorum.codec import pack
+from quorum.config import Tuning
 from quorum.core import messages
 from quorum.core.durability import HELD_MAX
 from quorum.core.effects import Persist, Refusal, Report, Send
@@ -140,7 +141,10 @@ def attack(group, random):
 def test_no_message_makes_a_core_fail(make_group):
     """All that it sends afterwards can be encoded, and it can restart from all that it writes."""
     for seed in range(60):
-        group, random = make_group(config=Config(snapshot_entries=4, tail_entries=1)), Random(seed)
+        group, random = (
+            make_group(config=Config(tail_entries=1, tuning=Tuning(snapshot_entries=4))),
+            Random(seed),
+        )
         for name in "abc" if seed % 2 else "":
             group.add(name, Members(voters="abc"), server_id=name)
         group.elect("a")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from quorum.config import Config, Tuning
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Answer, Send
 from quorum.core.events import ReadRequested
 from quorum.core.extensions.thrift import DELAYS_MAX
@@ -117,7 +117,7 @@ def test_a_follower_that_is_catching_up_is_not_deferred():
 
 def test_a_deferred_follower_needs_no_snapshot(make_group):
     """Compaction keeps the entries that the leader has held back, even beyond the usual tail."""
-    group = busy(make_group("abc", evolve(CONFIG, snapshot_entries=10, tail_entries=2)))
+    group = busy(make_group("abc", tuned(CONFIG, snapshot_entries=10, tail_entries=2)))
     for _ in range(20):
         write(group)
     group.pass_time(CONFIG.commit_delay)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from attrs import evolve
 
-from quorum.config import Config
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Admit, Apply, Refusal, Refuse, SendSnapshot
 from quorum.core.events import NOT_REHEARSED, MembersProposed, Proposed, Recovered, UpgradeProposed
 from quorum.core.extensions.versions import PAUSE_TIMEOUTS
@@ -31,7 +30,7 @@ def make_versioned(make_group):
     """A group whose machines understand these versions, with a leader."""
 
     def make(**versions):
-        group = make_group("abc", Config(snapshot_entries=1000))
+        group = make_group("abc", Config(tuning=Tuning(snapshot_entries=1000)))
         members = Members(voters=tuple("abc"))
         for name, version in versions.items():
             restart(group, name, version, Recovered(mark=SnapshotMark(members=members)))
@@ -129,10 +128,9 @@ def test_an_upgrade_that_was_not_committed_is_undone_with_its_entry(make_version
 def test_a_snapshot_carries_the_version(make_versioned):
     """A server that never saw the version entry gets the version from the snapshot."""
     group = make_versioned(a=2, b=2, c=2)
-    group.config = evolve(group.config, snapshot_entries=10, tail_entries=0)
+    group.config = tuned(group.config, snapshot_entries=10, tail_entries=0)
     for name in "abc":
         group.nodes[name]._state.config = group.config
-        group.nodes[name]._state.snapshot_due = 0
     upgrade(group, "a", 2)
     group.settle(lambda sender, to, _: "c" not in (sender, to))
     for k in range(20):

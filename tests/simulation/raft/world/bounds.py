@@ -65,9 +65,9 @@ def _check_log(state: State) -> None:
     if stop - log.first > config.tail_entries:
         size = log.size(log.first, stop) + ENTRY_BYTES * (stop - log.first)
         _check(state, "bytes before the snapshot", size, config.catch_up_bytes_max)
-    if not state.snapshotting:
+    if not state.snapshotting and config.tuning.snapshot_entries:
         applied = state.applying - log.mark.index
-        _check(state, "applied entries after the snapshot", applied, config.snapshot_entries)
+        _check(state, "applied entries after the snapshot", applied, config.tuning.snapshot_entries)
     waiting = state.applying - max(state.applied, log.mark.index)
     _check(state, "entries for the state machine", waiting, APPLY_AHEAD_MAX)
 

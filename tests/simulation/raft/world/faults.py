@@ -12,7 +12,7 @@ from random import Random
 
 from attrs import frozen
 
-from quorum.config import Config, Tuning
+from quorum.config import Config, tuned
 
 TIMED = (
     "crash",
@@ -103,7 +103,8 @@ def draw_config(random: Random) -> Config:
     heartbeat = random.choice((0.05, 0.1, 0.2))
     election_timeout = heartbeat * random.choice((3, 5, 10))
     protections = random.random() < 0.9
-    return Config(
+    return tuned(
+        Config(),
         heartbeat=heartbeat,
         election_timeout=election_timeout,
         lease_drift=random.choice((None, 0.25)) if protections else None,
@@ -114,13 +115,11 @@ def draw_config(random: Random) -> Config:
         snapshot_entries=random.choice((3, 10, 40, 100_000)),
         tail_entries=random.choice((0, 2, 10)),
         catch_up_bytes_max=random.choice((500, 1 << 30)),
-        tuning=Tuning(
-            pre_vote=protections,
-            check_quorum=protections,
-            thrifty_after=1 if heartbeat > 0.1 else 8,
-            entries_max=random.choice((1, 2, 8, 1024)),
-            message_bytes_max=random.choice((1, 64, 1 << 20)),
-            inflight_max=random.choice((1, 2, 16)),
-            uncommitted_bytes_max=random.choice((1 << 10, 64 << 20)),
-        ),
+        pre_vote=protections,
+        check_quorum=protections,
+        thrifty_after=1 if heartbeat > 0.1 else 8,
+        entries_max=random.choice((1, 2, 8, 1024)),
+        message_bytes_max=random.choice((1, 64, 1 << 20)),
+        inflight_max=random.choice((1, 2, 16)),
+        uncommitted_bytes_max=random.choice((1 << 10, 64 << 20)),
     )

@@ -41,7 +41,7 @@ from catalog_agent.registry import open_agent
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
+from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, switch_threads_often
 from rumor.errors import RumorError
 
 DEV_HTTP = "127.0.0.1:8500"
@@ -133,6 +133,7 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     if flags.dev and not settings.ui:
         log.info("for the web page, add --http HOST:PORT")
     tune_collector()
+    switch_threads_often()
     run = Run(settings, config)
     try:
         trio.run(run.serve)

@@ -1,0 +1,126 @@
+"""A snapshot is due when the log has become expensive to apply."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import trio
+
+from quorum import CommandMachine, Config, Members, Sessions
+from quorum.core import Entry
+from quorum.testing import Cluster
+from quorum.trio import snapshot_schedule
+
+CONFIG = Config(heartbeat=1.0, election_timeout=60.0, disk_grace=60.0, campaign_at_start=True)
+
+
+class Slow(CommandMachine):
+    """A command is the number of simulated seconds that it takes."""
+
+    def __init__(self) -> None:
+        self.snapshot_seconds = 0.0
+        self.taken: list[float] = []
+        self.loads = self.fails = False
+
+    def command(self, entry: Entry) -> None:
+        """Let the time pass."""
+        spend(float(entry.payload))
+
+    def snapshot(self) -> bytes:
+        """Note the time."""
+        self.taken.append(trio.current_time())
+        spend(self.snapshot_seconds)
+        if self.fails:
+            raise ValueError("not now")
+        return b"-"
+
+    def restore(self, snapshot: bytes) -> None:
+        """There is no state."""
+
+    def is_loading(self) -> bool:
+        """The test decides."""
+        return self.loads
+
+
+def spend(seconds: float) -> None:
+    clock = trio.lowlevel.current_clock()
+    assert isinstance(clock, trio.testing.MockClock)
+    clock.jump(seconds)
+
+
+@asynccontextmanager
+async def running(names="a"):
+    """Yield a function that applies commands and lets the servers rest, and their machines."""
+    machines: list[Slow] = []
+
+    def make():
+        machines.append(Slow())
+        return Sessions(machines[-1])
+
+    async def apply(*seconds: float, rest: float = 5) -> list[int]:
+        await (await cluster.leader()).propose_many([b"%f" % each for each in seconds])
+        await trio.sleep(rest)
+        return [len(machine.taken) for machine in machines]
+
+    async with trio.open_nursery() as nursery:
+        cluster = Cluster(nursery, make, Members(voters=tuple(names)), CONFIG)
+        await cluster.start()
+        yield apply, machines
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_few_slow_commands_cause_a_snapshot(autojump_clock):
+    """Time without commands causes none."""
+    async with running() as (apply, _):
+        assert [0] == await apply(0.4, 0.4)
+        assert [1] == await apply(0.4)
+        assert [1] == await apply(0.4)
+
+
+async def test_many_quick_commands_cause_a_snapshot(autojump_clock, monkeypatch):
+    """A restart would have to read them."""
+    monkeypatch.setattr(snapshot_schedule, "ENTRY_SECONDS", 0.01)
+    async with running() as (apply, _):
+        assert [0] == await apply(*[0] * 60)
+        assert [1] == await apply(*[0] * 60)
+
+
+async def test_expensive_snapshots_are_rare(autojump_clock):
+    """The commands between two of them take twice as long as one."""
+    async with running() as (apply, (machine,)):
+        machine.snapshot_seconds = 3
+        assert [1] == await apply(1.1)
+        assert [1] == await apply(5.9)
+        assert [2] == await apply(0.2)
+
+
+async def test_no_snapshot_is_taken_while_a_state_is_loaded(autojump_clock):
+    """One follows at the end."""
+    async with running() as (apply, (machine,)):
+        machine.loads = True
+        assert [0] == await apply(2, 2)
+        machine.loads = False
+        assert [1] == await apply(0)
+
+
+async def test_a_snapshot_that_fails_keeps_its_pause(autojump_clock):
+    """Afterwards the schedule continues."""
+    async with running() as (apply, (machine,)):
+        machine.fails = True
+        assert [1] == await apply(1.1)
+        machine.fails = False
+        assert [1] == await apply(1.1, rest=1)
+        await trio.sleep(10)
+        assert [2] == await apply(0)
+        assert [3] == await apply(1.1)
+
+
+async def test_the_servers_take_turns(autojump_clock, monkeypatch):
+    """The snapshot is due on all of them at the same entry."""
+    monkeypatch.setattr(snapshot_schedule, "ENTRY_SECONDS", 0.01)
+    monkeypatch.setattr(snapshot_schedule, "TURN_SECONDS_MIN", 2.0)
+    async with running("abc") as (apply, machines):
+        assert [1, 1, 1] == await apply(*[0] * 120)
+
+    first, second, third = sorted(machine.taken[0] for machine in machines)
+    assert [2, 2] == [round(second - first), round(third - second)]
