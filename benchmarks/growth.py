@@ -169,7 +169,7 @@ async def laggard(options: argparse.Namespace) -> Rows:
                 written += (await cluster.leader.hear("result"))["ops"]
             writing = time.perf_counter() - begun
             begun = time.perf_counter()
-            follower = await cluster.restart(follower)
+            await cluster.restart(follower)
             while (await follower.ask("role"))["applied"] < written:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             catching_up = time.perf_counter() - begun

@@ -91,7 +91,7 @@ async def measure_object(what: str, count: int) -> dict[str, float]:
         follower.process.kill()
         await follower.process.wait()
         begun = time.perf_counter()
-        follower = await cluster.restart(follower)
+        await cluster.restart(follower)
         if (await follower.ask("call", call="size()"))["result"] != str(count):
             raise Failed(f"the restarted server lacks some of the {what}")
         return {"snapshot, s": snapshot, "a killed server is back, s": time.perf_counter() - begun}

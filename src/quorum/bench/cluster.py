@@ -82,6 +82,11 @@ class Node:
                 sys.stderr.write(f"{late} yet\n")
         raise Failed(f"{late} within {READY_SECONDS_MAX:g} s")
 
+    async def replace(self, process: trio.Process) -> None:
+        """Continue with a new process, and wait until it is ready."""
+        self.process, self._pending = process, b""
+        await self.get_ready()
+
     async def tell(self, **order: object) -> None:
         """Send an order."""
         assert self.process.stdin is not None
@@ -159,12 +164,9 @@ class Cluster:
             await self._clients[self.leader].get_ready()
         return self._clients[self.leader]
 
-    async def restart(self, node: Node) -> Node:
-        """Start a killed node again in its old directory, and return the new process."""
-        new = Node(await self._nursery.start(run_node, node.argv), node.argv)
-        self.nodes[self.nodes.index(node)] = new
-        await new.get_ready()
-        return new
+    async def restart(self, node: Node) -> None:
+        """Start a killed node again in its old directory."""
+        await node.replace(await self._nursery.start(run_node, node.argv))
 
     async def measure(self, cmd: str, at: str = "leader", **fields: object) -> dict[str, Any]:
         """Run a closed loop at a node; return its result with the CPU time of all servers."""
