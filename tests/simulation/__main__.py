@@ -1,11 +1,11 @@
-"""Run a simulator of the project: `python -m tests.simulation raft|api|gossip|registry ...`."""
+"""Run a simulator of the project: `python -m tests.simulation NAME [OPTION...]`."""
 
 from __future__ import annotations
 
 import sys
 from importlib import import_module
 
-SIMULATORS = ("raft", "api", "gossip", "registry")
+SIMULATORS = ("raft", "api", "gossip", "registry", "platform")
 
 
 def main(arguments: list[str]) -> int:

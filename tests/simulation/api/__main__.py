@@ -7,14 +7,14 @@ import gc
 import logging
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from time import process_time
 from traceback import format_exception
 
 import trio
 
 from tests.simulation.api.network import HERE
-from tests.simulation.api.run import run
+from tests.simulation.api.run import Report, run
 
 PROGRESS_SEEDS = 100
 """The number of seeds between two lines of progress."""
@@ -22,7 +22,14 @@ PROGRESS_SEEDS = 100
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; the exit code is 1 after a violation."""
-    parser = argparse.ArgumentParser(prog="python -m tests.simulation api", description=__doc__)
+    return run_seeds(run, "api", __doc__, arguments)
+
+
+def run_seeds(
+    run: Callable[[int], Report], name: str, purpose: str | None, arguments: Sequence[str] | None
+) -> int:
+    """Be the command of the simulator with this name."""
+    parser = argparse.ArgumentParser(prog=f"python -m tests.simulation {name}", description=purpose)
     parser.add_argument("--seeds", type=int, default=20, help="how many runs")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--trace", action="store_true", help="print the events and logs of a run")

@@ -37,6 +37,10 @@ class Stream(trio.abc.Stream):
     def setsockopt(self, *_: object) -> None:
         """Ignore an option."""
 
+    def getpeername(self) -> tuple[str, int]:
+        """Return the address of the other end."""
+        return self.other.host, 0
+
     async def recv(self, size: int, _peek: int) -> bytes:
         """Return the first bytes without taking them.
 
@@ -81,6 +85,7 @@ class Stream(trio.abc.Stream):
         self._reader.unpark_all()
 
     async def _wait(self) -> None:
+        await trio.lowlevel.checkpoint_if_cancelled()
         while not self._received and not self._has_ended:
             await self._reader.park()
 

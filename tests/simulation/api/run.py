@@ -104,12 +104,18 @@ class Report:
 
 
 def run(seed: int) -> Report:
-    """Play the run of a seed. Any exception counts as a violation."""
+    """Play the run of a seed."""
     scenario, random = SCENARIOS[seed % len(SCENARIOS)], Random(seed)
-    report, clock = Report(seed, scenario.procedure.__name__), JumpingClock()
+    report = Report(seed, scenario.procedure.__name__)
+    return play(partial(_play, scenario, random, report), report, random)
+
+
+def play(main: Callable[[], Awaitable[None]], report: Report, random: Random) -> Report:
+    """Run a function in virtual time, and complete its report. Any exception is a violation."""
+    clock = JumpingClock()
     try:
-        with _reproducible(seed, random):
-            trio.run(_play, scenario, random, report, clock=clock)
+        with _reproducible(report.seed, random):
+            trio.run(_limit_time, main, clock=clock)
     except Exception as group:  # noqa: BLE001 - reported
         error = first_error(group)
         if not isinstance(error, Violation):
@@ -137,7 +143,6 @@ async def _play(scenario: Scenario, random: Random, report: Report) -> None:
         world = World(random, nursery, report.counts)
         with patch("trio.open_tcp_stream", world.network.dial):
             nursery.start_soon(world.network.run)
-            nursery.start_soon(_limit_time)
             extra = random.choice(list(EXTRAS)) if scenario.callers else ""
             world.note(f"procedure: {report.procedure}", extra)
             if extra:
@@ -154,9 +159,10 @@ async def _play(scenario: Scenario, random: Random, report: Report) -> None:
             nursery.cancel_scope.cancel()
 
 
-async def _limit_time() -> None:
-    await trio.sleep(SECONDS_MAX)
-    raise Violation("Progress", f"the run has not ended after {SECONDS_MAX:g} s")
+async def _limit_time(main: Callable[[], Awaitable[None]]) -> None:
+    with trio.move_on_after(SECONDS_MAX) as scope:
+        await main()
+    require(not scope.cancelled_caught, "Progress", f"the run has not ended in {SECONDS_MAX:g} s")
 
 
 def _actions(extra: str, *, is_client: bool) -> list[Action]:

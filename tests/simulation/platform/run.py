@@ -1,0 +1,74 @@
+"""One run: a first start and two steps, each followed by the checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+import trio
+
+import quorum
+from tests.simulation.api.checks import require
+from tests.simulation.api.run import Report, play
+from tests.simulation.platform.application import make_release
+from tests.simulation.platform.deployment import Deployment, Platform
+from tests.simulation.platform.network import Network
+from tests.simulation.platform.steps import STARTS, STEPS
+
+
+def run(seed: int) -> Report:
+    """Play the run of a seed. Any exception counts as a violation."""
+    random, report = Random(seed), Report(seed, "")
+    with TemporaryDirectory() as directory, _reproducible(Random(seed)):
+        return play(partial(_play, Path(directory), random, report), report, random)
+
+
+@contextmanager
+def _reproducible(source: Random) -> Iterator[None]:
+    """Draw the system's random numbers from a seed, and write files at once and without a sync."""
+    seed = Random.seed
+    journal = partial(quorum.JournalStorage, in_thread=False, fill_bytes=4096)
+    stand_ins = {
+        "random.Random.seed": lambda self, a=None: seed(self, source.random() if a is None else a),
+        "random._urandom": source.randbytes,
+        "os.urandom": source.randbytes,
+        "os.fsync": lambda _descriptor: None,
+        "quorum.JournalStorage": partial(journal, sync=False),
+        "quorum.trio.applier.perf_counter": float,
+        "quorum.trio.snapshot_taker.perf_counter": float,
+    }
+    with ExitStack() as stack:
+        for name, stand_in in stand_ins.items():
+            stack.enter_context(patch(name, stand_in))
+        yield
+
+
+async def _play(directory: Path, random: Random, report: Report) -> None:
+    faults: list[str] = []
+    releases = [
+        make_release(faults.append),
+        make_release(faults.append, adds=True),
+        make_release(faults.append, adds=True, port=8080),
+    ]
+    network = Network(random)
+    with network.installed():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(network.run)
+            platform = Platform(random, network, nursery, directory, report.counts, *releases)
+            cluster = Deployment("shop", platform)
+            start = random.choice(STARTS)
+            for step in (start, STEPS[report.seed % len(STEPS)], random.choice(STEPS)):
+                report.procedure = f"{report.procedure} {step.__name__}".strip()
+                platform.note(f"step: {step.__name__}")
+                await step(cluster)
+                await cluster.check()
+                if step is start:
+                    await cluster.start_callers()
+                await cluster.check_agents()
+                require(not faults, "The leader's work ends with its term", "; ".join(faults))
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,46 @@
+"""The simulation of a container platform finds nothing, covers its steps, and is reproducible."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+
+import pytest
+
+from tests.simulation.platform.__main__ import main
+from tests.simulation.platform.run import run
+from tests.simulation.platform.steps import STARTS, STEPS
+
+
+@pytest.mark.parametrize("seed", [3, 8])
+def test_a_few_seeds_break_no_guarantee(seed):
+    """These runs are among the shortest."""
+    assert run(seed).violation is None
+
+
+@pytest.mark.long
+def test_no_step_breaks_a_guarantee():
+    """Each step comes first twice, and each kind of first start occurs."""
+    counts: Counter[str] = Counter()
+    for seed in range(2 * len(STEPS)):
+        report = run(seed)
+        assert report.violation is None, f"seed {seed}: {report.violation}"
+        counts += report.counts
+
+    assert counts.keys() >= {f"step: {step.__name__}" for step in STARTS + STEPS}
+    assert counts.keys() >= {"reads", "order: written", "order: Unavailable", "order: Refused"}
+
+
+@pytest.mark.long
+def test_a_seed_determines_its_run(caplog, monkeypatch):
+    """The command gives the same events again, in the same order, and exits with 0."""
+    monkeypatch.setattr("logging.disable", lambda _: None)
+    monkeypatch.setattr("gc.freeze", lambda: None)
+    caplog.set_level(logging.INFO)
+    logs = []
+    for _ in range(2):
+        caplog.clear()
+        assert main(["--first", "6", "--seeds", "1"]) == 0
+        logs.append([line for line in caplog.messages if line.startswith(("*", "Raft"))])
+
+    assert logs[0] == logs[1]
