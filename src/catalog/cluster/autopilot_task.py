@@ -360,7 +360,7 @@ class Autopilot:
             return self.why_not_ready()
         address = self._servers[name].address
         with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
-            return await self._connections.call(address, Ready(), timeout=READY_SECONDS_MAX)
+            return await self._connections.call(address, Ready(name), timeout=READY_SECONDS_MAX)
         return "does not respond"
 
     def _check_features(self) -> None:

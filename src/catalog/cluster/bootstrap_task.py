@@ -109,7 +109,7 @@ class BootstrapTask:
                 self._log(text, logging.ERROR if isinstance(error, ValueError) else logging.INFO)
                 waiting(text)
             else:
-                await self._save(cluster_id=known.metadata.cluster_id, agreed=True)
+                await self._save(agreed=True)  # the cluster ID comes with the log
                 log.info("%s: admitted by %s", self._config.name, name)
                 return True
         return False

@@ -119,7 +119,18 @@ class KnownAgents:
         if self.identity.id:  # old servers stay in the pool, so that they hear of a recovery
             self._gossip.set_cluster_id(split_id(self.identity.id)[0])
         living = [one for one in self._known.values() if one.server and one.alive]
-        self._servers = {one.name: one.address for one in living if not self.is_foreign(one)}
+        # Until gossip notices that a server has failed, another agent may have its address. If that
+        # one forwards requests itself, they would go round in circles.
+        forwarding = {
+            one.address: one.name
+            for one in self._known.values()
+            if one.alive and not one.metadata.agreed
+        }
+        self._servers = {
+            one.name: one.address
+            for one in living
+            if not self.is_foreign(one) and forwarding.get(one.address, one.name) == one.name
+        }
         self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
         self._wakeup.set()
         self._wakeup = trio.Event()

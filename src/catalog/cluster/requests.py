@@ -117,6 +117,13 @@ class Ready(Request[str]):
     use it. Another agent is ready once it knows a server.
     """
 
+    name: str = ""
+    """The agent that is meant, because another one may have its address by now; empty: any."""
+
+    def mismatch(self, name: str) -> str:
+        """Return the answer of the agent with this name if it is not the one that is meant."""
+        return "" if self.name in ("", name) else f"{name} has its address now"
+
 
 @frozen
 class AgentDetails:

@@ -158,7 +158,9 @@ class Requests:
         return evolve(self._membership.describe(self._state.server), state="running")
 
     @answers(Ready)
-    async def _ready(self, _request: Ready) -> str:
+    async def _ready(self, request: Ready) -> str:
+        if mismatch := request.mismatch(self._membership.config.name):
+            return mismatch
         state = self._state
         return state if isinstance(state, str) else state.autopilot.why_not_ready()
 

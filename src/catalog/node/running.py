@@ -301,7 +301,9 @@ class RunningNode(BaseNode):
         return "running" if self.config.serverless or self.agents.servers else "no server is known"
 
     @answers(Ready)
-    async def _ready(self, _request: Ready) -> str:
+    async def _ready(self, request: Ready) -> str:
+        if mismatch := request.mismatch(self.name):
+            return mismatch
         if self.server is not None:
             return self.server.autopilot.why_not_ready()
         activity = self._activity()

@@ -10,9 +10,11 @@ import trio
 from attrs import evolve, frozen
 
 import quorum
+import rumor
 from catalog import Command, Feature, Table
 from catalog.operator import ForceLeave, Health, Peers, Ready
 from catalog.testing import open_cluster
+from quorumkit.addresses import parse_address
 
 DRAWN = count()
 
@@ -139,6 +141,26 @@ async def test_a_new_server_is_ready_only_when_it_votes(autojump_clock):
 
         assert "s4" in await voters_of(node)
         assert "" == await node.ask(Ready())
+
+
+async def test_a_dead_server_is_not_healthy_because_its_address_answers(autojump_clock):
+    """It would become a voter before gossip notices its failure."""
+
+    def configure(config):
+        return evolve(config, gossip=rumor.Config.wan())
+
+    async with open_cluster(FEATURE, configure=configure) as cluster:
+        dead, heir = await cluster.start("s4"), cluster.nodes["c1"]
+        await trio.sleep(5)
+        await cluster.crash("s4")
+        listening = cluster._network.listening
+        listening[parse_address(dead.address)] = listening[parse_address(heir.address)]
+        await trio.sleep(12)
+
+        leader = await cluster.leader()
+        report = await leader.ask(Health())
+        assert "c1 has its address now" == report.servers[3].problem
+        assert ["s1", "s2", "s3"] == await voters_of(leader)
 
 
 @pytest.mark.long

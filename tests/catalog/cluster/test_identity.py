@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import catalog
+import rumor
 from benchmarks.cluster import free_ports
 from catalog import Unavailable
 from catalog.config.autopilot import AutopilotConfig
@@ -59,6 +60,16 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
         with pytest.raises(Unavailable):
             await client.put("key", b"ours")
     assert await other.get("key") is None
+
+
+async def test_an_agent_at_the_address_of_a_dead_server_does_not_forward_to_itself(agents):
+    """Gossip has not noticed the failure yet."""
+    slow = {"gossip": rumor.Config.wan()}
+    servers = await agents.start_three(**slow)
+    await agents.crash("s3")
+    heir = await agents.start("c", bind=servers["s3"].address, join=[servers["s1"].address], **slow)
+
+    assert ["s1", "s2"] == list(heir.node.agents.servers)
 
 
 async def test_two_clusters_cannot_be_joined(agents):
@@ -121,6 +132,30 @@ async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eve
         assert b"after" == (await server.get("key")).value
     agent = await agents.start("c1", join=[old[0].address])
     assert ["s3"] == list(agent.node.agents.servers)
+
+
+@pytest.mark.long
+async def test_an_admitted_server_without_data_follows_a_recovery(agents, eventually, monkeypatch):
+    """It has heard of the former cluster, but has never received its log."""
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    await first.put("key", b"value")
+    with monkeypatch.context() as patch:
+        patch.setattr("catalog.cluster.autopilot._add_learner", lambda *_: None)
+        second = await agents.start_server("s2", join=[first.address])
+
+        async def is_admitted() -> bool:
+            return second.node.server is not None
+
+        await eventually(is_admitted)
+        await agents.crash("s1")
+    line = ["recover", str(agents.directory / "s1/raft"), "--members", "s1", "--yes"]
+    assert 0 == await trio.to_thread.run_sync(main, line)
+    await agents.start_server("s1", bind=first.address, join=[second.address], autopilot=QUICK)
+
+    async def is_ready() -> bool:
+        return not await second.ask(Ready())
+
+    await eventually(is_ready)
 
 
 @pytest.mark.long

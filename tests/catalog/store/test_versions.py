@@ -256,7 +256,7 @@ async def test_a_new_field_is_refused_until_its_version_is_in_force(autojump_clo
     """The servers of the old release would stop at that entry."""
     async with open_cluster(UNLABELLED_RELEASE) as cluster:
         client, labelled = cluster.nodes["c1"], SetLabelled((Labelled("a", label="x"),))
-        with pytest.raises(ProtocolError, match=r"`counters\[0\]\.label` = 'x'"):
+        with pytest.raises(Refused, match=r"`counters\[0\]\.label` = 'x'"):
             await client.do(labelled)
         await client.do(SetLabelled((Labelled("a"),)))  # the client may be upgraded first
         for name in ("s1", "s2"):

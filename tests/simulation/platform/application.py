@@ -26,7 +26,9 @@ class Release:
     orders: Any
 
 
-def make_release(on_fault: Callable[[str], None], *, adds: bool = False, port: int = PORT) -> Release:
+def make_release(
+    on_fault: Callable[[str], None], *, adds: bool = False, port: int = PORT
+) -> Release:
     """Return a release.
 
     Args:

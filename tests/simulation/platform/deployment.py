@@ -115,7 +115,9 @@ class Deployment:
 
     def choose(self) -> Pod:
         """Return one of the servers, and the leader more often than the others."""
-        leaders = [one for one in self.servers if one.node and one.node.raft and one.node.raft.is_leader]
+        leaders = [
+            one for one in self.servers if one.node and one.node.raft and one.node.raft.is_leader
+        ]
         return self.random.choice(self.servers + 2 * leaders)
 
     # Callers.
@@ -145,7 +147,9 @@ class Deployment:
     async def wait_ready(self, *pods: Pod) -> None:
         """Wait until the probes of these pods pass, by default those of all servers."""
         deadline = trio.current_time() + PATIENCE
-        while why := {str(pod): text for pod in pods or self.servers if (text := await pod.probe())}:
+        while why := {
+            str(pod): text for pod in pods or self.servers if (text := await pod.probe())
+        }:
             require(trio.current_time() < deadline, "Progress", f"not ready: {why}")
             self.check_founded_once()
             await trio.sleep(PROBE_SECONDS)
@@ -166,7 +170,7 @@ class Deployment:
                     with suppress(Unavailable):
                         return await pod.ask(request)
                 await trio.sleep(PROBE_SECONDS)
-        return require(False, "Progress", f"there is no answer to {request}")  # noqa: FBT003
+        return require(False, "Progress", f"there is no answer to {request}")
 
     async def check_stop(self, victim: Pod) -> None:
         """Stop a server while a command is on its way. The others must apply it, and have all."""
@@ -186,7 +190,7 @@ class Deployment:
             if await caller.read(pod, pod.release):
                 break
         else:
-            require(False, "One server can stop", f"{pod} has no leader without {victim}")  # noqa: FBT003
+            require(False, "One server can stop", f"{pod} has no leader without {victim}")
         detail = f"{pod} has a leader again, but does not know the outcome of its command"
         require(outcomes != ["Indeterminate"], "A command outlasts its leader", detail)
 

@@ -63,6 +63,12 @@ class Network(tcp.Network):
         """Return the links between one machine and all others, in both directions."""
         return [link for other in self._addresses for link in ((host, other), (other, host))]
 
+    def carry(self, to: tcp.Stream, data: bytes) -> None:
+        """Send data. If that end is gone, whoever has its address now resets the connection."""
+        if to.is_closed and data and to.host in self.listeners:
+            to, data = to.other, b""
+        super().carry(to, data)
+
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Stand in for the sockets and for DNS."""

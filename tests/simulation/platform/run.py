@@ -55,19 +55,19 @@ async def _play(directory: Path, random: Random, report: Report) -> None:
         make_release(faults.append, adds=True),
         make_release(faults.append, adds=True, port=8080),
     ]
+    steps = random.choice(STARTS), STEPS[report.seed % len(STEPS)], random.choice(STEPS)
     network = Network(random)
     with network.installed():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(network.run)
             platform = Platform(random, network, nursery, directory, report.counts, *releases)
             cluster = Deployment("shop", platform)
-            start = random.choice(STARTS)
-            for step in (start, STEPS[report.seed % len(STEPS)], random.choice(STEPS)):
+            for step in steps:
                 report.procedure = f"{report.procedure} {step.__name__}".strip()
                 platform.note(f"step: {step.__name__}")
                 await step(cluster)
                 await cluster.check()
-                if step is start:
+                if step in STARTS:
                     await cluster.start_callers()
                 await cluster.check_agents()
                 require(not faults, "The leader's work ends with its term", "; ".join(faults))

@@ -94,7 +94,9 @@ async def start_others_in_an_outage(cluster: Deployment) -> None:
 
 async def swap_addresses(cluster: Deployment) -> None:
     """A cluster next door has the same names. Both restart, and get each other's addresses."""
-    other = Deployment(f"neighbour{cluster.platform.counts['step: swap_addresses']}", cluster.platform)
+    other = Deployment(
+        f"neighbour{cluster.platform.counts['step: swap_addresses']}", cluster.platform
+    )
     await start_together(other)
     await other.wait_ready()
     await Caller("a neighbour", other.ledger).write(other.servers[0], other.release)
