@@ -10,7 +10,7 @@ Each read notes what it depends on. So a query waits for changes of exactly the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar, cast
 from uuid import UUID
 
 from attrs import frozen
@@ -209,18 +209,20 @@ class Rows(Content[Row]):
 
         Fields that only a newer release has keep their defaults, as on the older servers.
         """
-        kind, in_force, key = self.table.row, self.db.in_force, stored_key(self.table.name)
+        kind: Any = self.table.row
+        in_force, key = self.db.in_force, stored_key(self.table.name)
         row = arrived(row, kind, kind.__name__, compare=not is_ours(kind))
         if in_force is None or in_force.is_own or key not in in_force:
             return row
         ((_, plain),) = in_force.project(key, [(0, unstructure(row))])
-        return loads(dumps(plain, PLAIN), kind)
+        return loads(dumps(plain, PLAIN), self.table.row)
 
     def _is_unchanged(self, old: Row, new: Row) -> bool:
         """Return true if two rows are equal, and also look alike, as 1.0 and 1.00 do not."""
         if self.table.has_log_indexes:
             new = written(new, old, getattr(old, "modify_index", 0))
-        return bool(old == new) and (is_ours(type(old)) or not difference(old, new, DEPTH_MAX))
+        kind: Any = self.table.row
+        return bool(old == new) and (is_ours(kind) or not difference(old, new, DEPTH_MAX))
 
     def _visible(self, keys: Iterable[str]) -> tuple[Row, ...]:
         """Return the rows with these keys that the sender of the running query may see."""
@@ -285,7 +287,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
         check_immutable(row, name)
-        fields = field_names(row) or ()
+        fields = field_names(cast("Any", row)) or ()
         if key and key not in fields and not hasattr(row, key):
             raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
         if key in fields and field_hints(row).get(key) in NOT_TEXTS:
