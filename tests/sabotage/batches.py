@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from quorum.machine.sessions import Sessions
-from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import Command
 from quorum.sqlite.calls import Calls
 from quorum.sqlite.writer import Writer
 from quorum.trio.batches import Batch, Batches, Call
 from quorum.trio.remote.answers import Answers
-from quorum.trio.remote.service import Service
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
@@ -46,24 +44,13 @@ def api_results_mixed_up(patch):
 @broken(Named(TESTS + "each_moment_is_unique[replica]"))
 def moment_shared(patch):
     """Commands that take a `Moment` share an entry."""
-    add = Batches.add
-
-    def sabotaged(batches, call):
-        call.takes_moment = False
-        add(batches, call)
-
-    patch.setattr(Batches, "add", sabotaged)
+    patch.setattr("quorum.trio.batches.MOMENTS_MAX", 256)
 
 
 @broken(Named(TESTS + "a_moment_is_unique_if_the_client_does_not_know_of_it"))
 def server_trusts_batch(patch):
-    """A server accepts any calls in one entry."""
-
-    async def sabotaged(service, calls):
-        return join_calls([await validated(service, [call]) for call in calls])
-
-    validated = Service._validated
-    patch.setattr(Service, "_validated", sabotaged)
+    """A server relies on the client to keep such commands apart."""
+    patch.setattr("quorum.trio.remote.service.MOMENTS_MAX", 256)
 
 
 @broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))

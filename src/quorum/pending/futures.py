@@ -31,7 +31,7 @@ MakeError: TypeAlias = Callable[[], QuorumError]
 """Makes an error. Each caller gets its own, because a shared one would collect all tracebacks."""
 
 
-class _Result(outcome.Outcome[Any]):
+class Result(outcome.Outcome[Any]):
     """Like `outcome.Value`, but cheaper, and many tasks may receive the same one."""
 
     __slots__ = ("value",)
@@ -42,16 +42,19 @@ class _Result(outcome.Outcome[Any]):
         self.value = value
 
     def unwrap(self) -> Any:
+        """Return the value."""
         return self.value
 
     def send(self, gen: Any) -> Any:
+        """Send the value into a generator."""
         return gen.send(self.value)
 
     async def asend(self, agen: Any) -> Any:
+        """Send the value into an async generator."""
         return await agen.asend(self.value)
 
 
-NO_RESULT = _Result(None)
+NO_RESULT = Result(None)
 """Wakes a task with None, without the cost of a new `outcome.Value`."""
 
 
@@ -81,7 +84,7 @@ class Future:
 
     def settle(self, result: object) -> None:
         """Complete the future with a result."""
-        self._complete(_Result(result))
+        self._complete(Result(result))
 
     @staticmethod
     def settle_each(waiters: Sequence[Future], results: Iterable[object]) -> None:
@@ -89,7 +92,7 @@ class Future:
         shared = NO_RESULT
         for waiter, result in zip(waiters, results):  # noqa: B905 - the results may be endless
             if result is not shared.value:
-                shared = _Result(result)
+                shared = Result(result)
             waiter._complete(shared)  # noqa: SLF001
 
     def fail(self, error: QuorumError) -> None:
@@ -125,7 +128,7 @@ class SharedFuture:
 
     def settle(self, result: object) -> None:
         """Give this result to all callers."""
-        self._result = _Result(result)
+        self._result = Result(result)
         for callback in self._callbacks:
             callback(self._result)
 

@@ -13,14 +13,15 @@ from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 import trio
-from outcome import Error, Maybe, Value
-from trio.lowlevel import Abort, Task, reschedule
+from outcome import Error
+from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
 from quorum.errors import CommandFailed, Indeterminate
 from quorum.machine.state_machine import Failed, WithoutResult, error_of
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
 from quorum.objects.commands import Command
 from quorum.objects.failures import as_own_type
+from quorum.pending.futures import Result
 from quorum.trio.counters import CANCELLED, CallMeter
 from quorumkit.bridge.portal import Reply
 
@@ -32,16 +33,15 @@ BATCH_CALLS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 256 << 10
 """The size of the calls in one batch, and of the answers in one reply. A larger one is alone."""
 
+MOMENTS_MAX: Final = 1
+"""The commands in one batch that take a `Moment`. It has the index of the entry, and is unique."""
+
 
 class Call(Generic[R]):
     """One call. A task of trio awaits its `result`, and other callers `start` it with a reply."""
 
-    is_over = False
-    """True if it has an outcome, or was cancelled."""
     batch: Batch
-    _task: Task | None = None
-    _reply: Reply[R] | None = None
-    _outcome: Maybe[Any]
+    _outcome: Any
 
     def __init__(
         self,
@@ -51,27 +51,29 @@ class Call(Generic[R]):
         command: Command | None = None,
     ) -> None:
         """`finish` makes the result from the answer. A `request` that is not bytes stays alone."""
-        self._batches, self._finish, self.request = batches, finish, request
-        self.takes_moment = command is not None and command.moment is not None
-        self.is_alone = type(request) is not bytes or (command is not None and command.is_alone)
+        self._batches, self._finish, self.request, self.command = batches, finish, request, command
+        self.is_over = False
+        """True if it has an outcome, or was cancelled."""
+        self._task: Task | None = None
+        self._reply: Reply[R] | None = None
+        self._seconds = 0.0
 
     async def result(self) -> R:
         """Make the call, and return its result. A lone caller performs its batch itself."""
-        batches, began = self._batches, trio.current_time()
+        batches = self._batches
         try:
             if batches.is_idle:
-                await trio.lowlevel.checkpoint_if_cancelled()
-                await batches.perform(Batch(batches, self))
+                await self._perform_alone()
                 answer = self._outcome.unwrap()
             else:
-                self._task = trio.lowlevel.current_task()
+                self._task = current_task()
                 batches.add(self)
-                answer = await trio.lowlevel.wait_task_rescheduled(self._abort)
+                answer = await wait_task_rescheduled(self._abort)
             result = self._finish(answer)
         except BaseException as error:
-            batches.meter.record(began, error)
+            batches.meter.record(self._seconds, error)
             raise
-        batches.meter.record(began)
+        batches.meter.record(self._seconds)
         return result
 
     def start(self, reply: Reply[R]) -> None:
@@ -82,16 +84,16 @@ class Call(Generic[R]):
     def cancel(self) -> None:
         """Leave the call out of all further attempts. The last one of a batch ends its task."""
         if not self.is_over:
-            self.is_over = True
+            self.is_over, self._seconds = True, self.batch.waited
             self._batches.drop_if_over(self.batch)
             if self._reply is not None:
-                self._batches.meter.record(self.batch.began, CANCELLED)
+                self._batches.meter.record(self._seconds, CANCELLED)
 
-    def end(self, outcome: Maybe[Any]) -> None:
-        """Give the caller an answer or an error, if it still waits."""
+    def end(self, outcome: Any, seconds: float) -> None:
+        """Give the caller the `Result` with its answer, or an `Error`, if it still waits."""
         if self.is_over:
             return
-        self.is_over, began = True, self.batch.began
+        self.is_over, self._seconds = True, seconds
         del self.batch  # a cycle would keep all its calls until the garbage collector runs
         if self._task is not None:
             reschedule(self._task, outcome)
@@ -99,11 +101,20 @@ class Call(Generic[R]):
             self._outcome = outcome
         else:
             try:
-                outcome = Value(Context().run(self._finish, outcome.unwrap()))
+                outcome.value = Context().run(self._finish, outcome.unwrap())
             except Exception as error:  # noqa: BLE001 - raised where the caller waits
                 outcome = Error(error)
-            self._batches.meter.record(began, outcome.error if type(outcome) is Error else None)
+            self._batches.meter.record(seconds, outcome.error if type(outcome) is Error else None)
             self._reply(outcome)
+
+    async def _perform_alone(self) -> None:
+        batch = Batch(self._batches, self)
+        try:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            await self._batches.perform(batch)
+        except BaseException:
+            self._seconds = batch.waited
+            raise
 
     def _abort(self, _: object) -> Abort:
         self.cancel()
@@ -133,12 +144,13 @@ class Batch:
 
     def settle(self, answers: Iterable[tuple[int, Any]]) -> None:
         """End the calls at these positions. None says that one was left out, and must be alone."""
+        seconds = self.waited
         for position, answer in answers:
             call = self.calls[position]
             if type(answer) is bytes:
-                call.end(Value(answer))
+                call.end(Result(answer), seconds)
             elif answer is not None:
-                call.end(Error(_as_raised(answer)))
+                call.end(Error(_as_raised(answer)), seconds)
             elif not call.is_over and len(self.calls) > 1:
                 self.calls[position] = _MOVED
                 self._batches.repeat_alone(call, self.began)
@@ -149,7 +161,7 @@ class Batch:
             if not call.is_over:
                 own = copy(error) if len(self.calls) > 1 else error
                 own.__cause__ = error.__cause__
-                call.end(Error(_as_raised(own)))
+                call.end(Error(_as_raised(own)), self.waited)
 
 
 def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
@@ -190,7 +202,7 @@ class Batches:
         self._open: Batch | None = None
         """The batch that takes further calls."""
         self._room = 0.0
-        self._has_moment = False
+        self._moments = 0
         self._running = 0
         self._was_alone = True
 
@@ -200,33 +212,30 @@ class Batches:
         return self._was_alone and not self._running and self._open is None
 
     def add(self, call: Call[Any]) -> None:
-        """Add a call to the open batch if it fits, or else to a new one.
-
-        A `Moment` has the index of its entry, and is unique. So one call of a batch may take it.
-        """
-        size = inf if call.is_alone else len(call.request) + CALL_OVERHEAD_BYTES
-        batch = self._open
-        if size > BATCH_BYTES_MAX or size > self._bytes_max:
-            self._start(Batch(self, call))
-        elif (
-            batch is None
-            or size > self._room
-            or len(batch.calls) == BATCH_CALLS_MAX
-            or (call.takes_moment and self._has_moment)
+        """Add a call to the open batch if it fits, or else to a new one."""
+        command, batch = call.command, self._open
+        is_alone = type(call.request) is not bytes or (command is not None and command.is_alone)
+        size = inf if is_alone else len(call.request) + CALL_OVERHEAD_BYTES
+        moments = command is not None and command.moment is not None
+        if (
+            batch is not None
+            and size <= self._room
+            and len(batch.calls) < BATCH_CALLS_MAX
+            and self._moments + moments <= MOMENTS_MAX
         ):
-            self._open = self._start(Batch(self, call))
-            self._room = min(BATCH_BYTES_MAX, self._bytes_max) - size
-            self._has_moment = call.takes_moment
-        else:
             batch.calls.append(call)
             call.batch = batch
             self._room -= size
-            self._has_moment |= call.takes_moment
+            self._moments += moments
+            return
+        batch, room = self._start(Batch(self, call)), min(BATCH_BYTES_MAX, self._bytes_max) - size
+        if room > 0:
+            self._open, self._room, self._moments = batch, room, int(moments)
 
     def repeat_alone(self, call: Call[Any], began: float) -> None:
         """Send a call again, within its timeout."""
         if self._nursery.cancel_scope.cancel_called:
-            call.end(Error(self._closed(False)))
+            call.end(Error(self._closed(False)), call.batch.waited)
         else:
             self._start(Batch(self, call)).began = began
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-import trio
 from attrs import define, field
 
 from quorum.errors import CommandFailed, QuorumError
@@ -51,9 +50,8 @@ class CallMeter:
     errors: dict[str, int] = field(factory=dict)
     """By name: that of our own error, `CommandFailed`, `Cancelled`, or `Other`."""
 
-    def record(self, began: float, error: BaseException | None = None) -> None:
-        """Count a call that began at this time of trio's clock."""
-        seconds = trio.current_time() - began
+    def record(self, seconds: float, error: BaseException | None = None) -> None:
+        """Count a call that has taken so long."""
         self.buckets[bisect_left(LATENCY_BOUNDS, seconds)] += 1
         self.seconds += seconds
         if error is not None:

@@ -26,7 +26,7 @@ from quorum.net.tcp import TcpLinks
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
-from quorum.objects.object_graph import field_names
+from quorum.objects.object_graph import SCALARS, field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.pending.futures import differs
 from quorum.storage import Storage
@@ -143,9 +143,9 @@ class Replica(Generic[S]):
         try:
             result = await self._read_in_thread(partial(self.look, question, *args, **kwargs))
         except BaseException as error:
-            meter.record(began, error)
+            meter.record(current_time() - began, error)
             raise
-        meter.record(began)
+        meter.record(current_time() - began)
         return result
 
     async def _read_in_thread(self, look: Callable[[], Awaitable[R]]) -> R:
@@ -182,9 +182,7 @@ class Replica(Generic[S]):
     def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
         if marked(question) is not None:
             raise TypeError(f"{command_of(question)} is a command: use `do`; nothing was changed")
-        return self._session.machine.look(
-            lambda state: deepcopy(question(part_of(state, self._path), *args, **kwargs))
-        )
+        return self._session.machine.look(partial(_answer, self._path, question, args, kwargs))
 
     def watch(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -225,6 +223,11 @@ class Replica(Generic[S]):
     @property
     def _state(self) -> Any:
         return part_of(self._session.machine.state, self._path)
+
+
+def _answer(path: Path, question: Callable[..., R], args: Any, kwargs: Any, state: Any) -> R:
+    result = question(part_of(state, path), *args, **kwargs)
+    return result if type(result) in SCALARS else deepcopy(result)
 
 
 class Watch(Generic[R]):

@@ -148,7 +148,7 @@ class Submission(Generic[T]):
     def _end(self, result: Maybe[T]) -> None:
         assert self._reply is not None
         self._call = None
-        if isinstance(result, Error) and self._portal.ended:
+        if type(result) is Error and self._portal.ended:
             self._portal.refuse(interrupted(writes=self._writes), self._reply)
         else:
             self._reply(result)

@@ -41,7 +41,8 @@ class Answers:
             self.rest.append((position, plain))
             self._size += size
         if answer is not None:
-            self._meter.record(self._began, None if isinstance(answer, bytes) else answer)
+            failure = None if isinstance(answer, bytes) else answer
+            self._meter.record(trio.current_time() - self._began, failure)
 
     @contextmanager
     def counting_failure(self, calls: list[bytes]) -> Iterator[None]:
@@ -50,7 +51,7 @@ class Answers:
             yield
         except Exception as error:
             for _ in filter(None, calls):
-                self._meter.record(self._began, error)
+                self._meter.record(trio.current_time() - self._began, error)
             raise
 
     async def flush(self) -> None:

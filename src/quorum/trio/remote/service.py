@@ -36,7 +36,7 @@ from quorum.objects.failures import details_of
 from quorum.objects.replicated_object import Replicated, part_of
 from quorum.objects.tuples import dumps_with_tuples
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorum.trio.batches import BATCH_CALLS_MAX
+from quorum.trio.batches import BATCH_CALLS_MAX, MOMENTS_MAX
 from quorum.trio.releases import encode_at_once, encode_call
 from quorum.trio.remote import protocol
 from quorum.trio.remote.answers import Answers
@@ -204,7 +204,7 @@ class Service:
         if len(calls) == 1:
             return await encode_call(machine, self._server.read_barrier, *self._command(calls[0]))
         room = machine.call_bytes_max - len(calls) * CALL_OVERHEAD_BYTES
-        encoded, has_moment = [GAP] * len(calls), False
+        encoded, moments = [GAP] * len(calls), 0
         for position, call in enumerate(calls):
             try:
                 path, command, args, kwargs = self._command(call)
@@ -212,9 +212,9 @@ class Service:
             except (TypeError, ValueError):
                 continue
             takes_moment = command.moment is not None
-            if own and len(own) <= room and not (takes_moment and has_moment):
+            if own and len(own) <= room and moments + takes_moment <= MOMENTS_MAX:
                 encoded[position] = own
-                room, has_moment = room - len(own), has_moment or takes_moment
+                room, moments = room - len(own), moments + takes_moment
         return join_calls(encoded)
 
     def _command(self, call: bytes) -> tuple[Path, Command, tuple[()], dict[str, Any]]:
