@@ -30,7 +30,7 @@ R = TypeVar("R")
 BATCH_CALLS_MAX: Final = 256
 """The calls in one batch. Nothing else runs on a server while it applies them."""
 
-BATCH_BYTES_MAX: Final = 256 << 10
+BATCH_BYTES_MAX: Final = 128 << 10
 """The size of the calls in one batch, and of the answers in one reply. A larger one is alone."""
 
 MOMENTS_MAX: Final = 1
@@ -110,7 +110,8 @@ class Call(Generic[R]):
     async def _perform_alone(self) -> None:
         batch = Batch(self._batches, self)
         try:
-            await trio.lowlevel.checkpoint_if_cancelled()
+            if self.command is not None:
+                await trio.lowlevel.checkpoint_if_cancelled()
             await self._batches.perform(batch)
         except BaseException:
             self._seconds = batch.waited

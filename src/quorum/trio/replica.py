@@ -6,8 +6,8 @@ async with open_replica("n1", Counter(), storage=storage, links=links) as replic
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from copy import deepcopy
 from functools import partial
 from math import inf
@@ -269,12 +269,15 @@ class LocalClient:
         self.server, self.machine, self.claims = server, machine, claims
         self._random = random
         self.timeout = claims.timeout
-        self._session = LazySession(self._attempt, random, claims.timeout)
+        self._session = LazySession(self._propose, random, claims.timeout)
         batches = partial(Batches, claims.nursery, closed=_stopped, bytes_max=bytes_max)
         writes = partial(batches, meter=call_meters(server)["do"], writes=True)
         self.writes = writes(partial(self._write, patient=False))
         self.patient_writes = writes(partial(self._write, patient=True))
         self.reads = batches(self._read, meter=call_meters(server)["read"], writes=False)
+
+    def _propose(self, request: bytes) -> Awaitable[Any]:
+        return _until_stopped(self.server.propose, request)
 
     async def _write(self, batch: Batch, *, patient: bool) -> None:
         first, waited = batch.calls[0], batch.waited
@@ -284,8 +287,8 @@ class LocalClient:
             await self.read_barrier(patient=patient)
             waited = batch.waited
 
-        async def attempt(header: bytes) -> Any:
-            return await self._attempt(header + join_calls(batch.requests()))
+        def attempt(header: bytes) -> Awaitable[Any]:
+            return self._propose(header + join_calls(batch.requests()))
 
         if type(first.request) is not bytes:
             first.request = await encode_call(self.machine, catch_up, *first.request)
@@ -298,34 +301,21 @@ class LocalClient:
 
     async def read_barrier(self, *, patient: bool = False) -> None:
         """Wait until the local state machine has applied all commands that have completed."""
-
-        async def attempt() -> Index:
-            with _stopped_is_final():
-                return await self.server.read_barrier()
-
+        attempt = partial(_until_stopped, self.server.read_barrier)
         timeout = inf if patient else self.timeout
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
     async def ask(self, look: Callable[[], Awaitable[R]], began: float) -> R:
         """Repeat a query while the machine refuses it, as a `Database` with a new SQLite may."""
-
-        async def attempt() -> R:
-            with _stopped_is_final():
-                return await look()
-
+        attempt = partial(_until_stopped, look)
         timeout = began + self.timeout - current_time()
         return await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
-    async def _attempt(self, request: bytes) -> Any:
-        with _stopped_is_final():
-            return await self.server.propose(request)
 
-
-@contextmanager
-def _stopped_is_final() -> Iterator[None]:
-    """End the retries if this server has stopped or differs, because that needs an operator."""
+async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:
+    """Make an attempt. A server that has stopped or differs needs an operator, not a retry."""
     try:
-        yield
+        return await request(*arguments)
     except StateDiffers:
         raise FinalError(_differs) from None
     except Stopped as error:

@@ -164,7 +164,7 @@ async def test_results_have_their_own_limits(kind, monkeypatch):
     """Together they fit neither into a reply nor into the limit of one result."""
     monkeypatch.setattr("quorum.trio.replica.RESULT_BYTES_MAX", 400_000)
     monkeypatch.setattr(protocol, "BODY_BYTES_MAX", 500_000)
-    sizes = (300_000, 300_000, 200_000, 200_000, 200_000, 1, 600_000)
+    sizes = (300_000, 300_000, *[100_000] * 6, 1, 600_000)
     async with opened(kind) as (notes, _):
         *fitting, large = await together(*[(notes.do, Notes.make, size) for size in sizes])
         assert tuple(map(len, fitting)) == sizes[:-1]
