@@ -101,7 +101,9 @@ def seed_shared(patch):
 def rollback_undoes_neighbours(patch):
     """A batch goes on after one of its calls has ended the transaction."""
     apply = Calls._apply
-    patch.setattr(Calls, "_apply", lambda *call: apply(*call[:-1], 0))
+    patch.setattr(
+        Calls, "_apply", lambda it, call, index, stamp, _: apply(it, call, index, stamp, 0)
+    )
 
 
 @broken(Named(TESTS + "a_paused_database_is_resumed_beside_waiting_calls"))

@@ -8,6 +8,7 @@ import threading
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from functools import partial
+from typing import Any
 
 import pytest
 import trio
@@ -19,11 +20,10 @@ from quorum.machine import sessions
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
-from quorum.objects.replicated_object import with_sessions
 from quorum.testing.cluster import open_cluster
 from quorum.trio import batches
 from quorum.trio.remote import protocol, service
-from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, start
+from tests.quorum.sqlite.shop import ADD, Shop, apply, closed, names, run, start
 from tests.quorum.trio.test_slow_calls import MAY_END, Sales, parts, sales
 
 MARK: ContextVar[int] = ContextVar("mark", default=0)
@@ -68,17 +68,18 @@ class Other:
     """The class of a client that does not fit the server."""
 
     @command
-    def add(self, text: str) -> int: ...
+    def add(self, text: str) -> None: ...
 
     @command
-    def token(self) -> int: ...
+    def token(self) -> int:
+        return 0
 
-    def missing(self) -> int: ...
+    def missing(self) -> None: ...
 
 
 async def together(*calls):
     """Make calls in one turn, and return their results or errors."""
-    outcomes = [None] * len(calls)
+    outcomes: list[Any] = [None] * len(calls)
 
     async def make(position, call):
         try:
@@ -177,7 +178,7 @@ async def test_results_have_their_own_limits(kind, monkeypatch):
 def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatch):
     """The repetition lacks a cancelled call. Only a result that had no room is lost."""
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 5000)
-    machine, restored = (with_sessions(Notes(), result_bytes_max=2500) for _ in range(2))
+    machine, restored = (closed(Notes, result_bytes_max=2500) for _ in range(2))
     calls = [encode(Notes.make, size) for size in (2000, 2001, 2002, 1)]
     first, again = (command_request(1, 1, 1, join_calls(it)) for it in (calls, [GAP, *calls[1:]]))
     _, results = apply(machine, 1, open_request(), first)
@@ -189,7 +190,7 @@ def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatc
 
 @pytest.mark.parametrize("rest", [b"", b"\x80", b"\x81\x01", b"\x01", b"\xff"])
 def test_an_invalid_batch_stops_no_server(rest):
-    assert isinstance(apply(with_sessions(Notes()), 1, PREFIX + rest)[0], Failed)
+    assert isinstance(apply(closed(Notes), 1, PREFIX + rest)[0], Failed)
 
 
 @both
@@ -250,7 +251,7 @@ async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
         assert sorted(await notes.read(Notes.all)) == [0, 1, 2]
 
 
-async def test_a_read_does_not_join_a_barrier_that_is_under_way(autojump_clock):
+async def test_a_read_does_not_join_a_barrier_that_is_under_way(autojump_clock, monkeypatch):
     """That barrier may be older than a write that ended before the read began."""
     async with open_cluster(Notes) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.leader()
@@ -263,7 +264,7 @@ async def test_a_read_does_not_join_a_barrier_that_is_under_way(autojump_clock):
             passed.set()
             await trio.sleep(0.001)
 
-        notes.server.read_barrier = slow_barrier
+        monkeypatch.setattr(notes.server, "read_barrier", slow_barrier)
         nursery.start_soon(notes.read, Notes.all)
         await passed.wait()
         await cluster.replicas[leader.id].do(Notes.add, 1)
@@ -321,7 +322,7 @@ def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
     links, members = quorum.MemoryNetwork(), quorum.Members(["a", "b"])
 
     def replica(name):
-        options = {"storage": quorum.MemoryStorage(members=members), "links": links.link(name)}
+        options: Any = {"storage": quorum.MemoryStorage(members=members), "links": links.link(name)}
         return blocking.open_replica(name, Notes(), config=parts()[1]["config"], **options)
 
     with replica("a") as notes:
