@@ -1,4 +1,4 @@
-"""The memory of queries, and the ledger of user events."""
+"""The memory of queries."""
 
 from __future__ import annotations
 
