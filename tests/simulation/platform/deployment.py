@@ -15,11 +15,11 @@ from typing import Any
 import trio
 from attrs import evolve, frozen
 
-import quorum
 import rumor
 from catalog import AgentConfig, Unavailable, connect_node
 from catalog.config.autopilot import AutopilotConfig
 from catalog.operator import Health, Peers
+from quorum.config import Config, tuned
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE
 from tests.simulation.platform.application import Release
@@ -68,9 +68,8 @@ class Deployment:
         self._pods: list[Pod] = []
         self._numbers = count(1)
         self._origin = ""
-        self._raft = quorum.Config(
-            heartbeat=0.75,
-            election_timeout=2.0,
+        self._raft = tuned(
+            Config(heartbeat=0.75, election_timeout=2.0),
             snapshot_entries=self.random.choice((10, 1000)),
             tail_entries=5,
         )
