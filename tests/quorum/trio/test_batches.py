@@ -118,6 +118,7 @@ both = pytest.mark.parametrize("kind", ["replica", "client"])
 
 @both
 async def test_calls_share_an_entry_and_keep_their_outcomes(kind):
+    """One fails, one is invalid, and two set a context variable."""
     async with opened(kind) as (notes, server):
         before = server.applied_index
         adds = [(notes.do, Notes.add, number) for number in (1, -1, "text", 2)]
@@ -132,6 +133,7 @@ async def test_calls_share_an_entry_and_keep_their_outcomes(kind):
 
 @both
 async def test_each_moment_is_unique(kind):
+    """Its index serves as a fencing token."""
     async with opened(kind) as (notes, _):
         assert len(set(await together(*[(notes.do, Notes.token)] * 5))) == 5
 
@@ -143,6 +145,7 @@ async def test_a_moment_is_unique_if_the_client_does_not_know_of_it():
 
 
 async def test_a_call_that_the_server_refuses_fails_alone():
+    """The client repeats it alone, and so gets its error."""
     async with opened("client") as (notes, _):
         good, bad = await together((notes.do, Notes.add, 1), (notes.do, Other.add, "one"))
         assert (good, type(bad)) == (1, TypeError)
@@ -190,11 +193,14 @@ def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatc
 
 @pytest.mark.parametrize("rest", [b"", b"\x80", b"\x81\x01", b"\x01", b"\xff"])
 def test_an_invalid_batch_stops_no_server(rest):
+    """It fails like any other command that is no call."""
     assert isinstance(apply(closed(Notes), 1, PREFIX + rest)[0], Failed)
 
 
 @both
 async def test_a_call_that_is_cancelled_at_once_is_not_sent(kind):
+    """The other calls of its batch are applied."""
+
     async def cancelled(notes):
         with trio.move_on_after(0):
             await notes.do(Notes.add, 2)
@@ -225,6 +231,7 @@ async def test_a_cancelled_call_is_not_repeated_with_its_batch(autojump_clock):
 
 
 async def test_each_call_of_a_batch_gets_its_own_error_at_the_timeout(autojump_clock):
+    """A shared error would collect the tracebacks of all callers."""
     async with open_cluster(Notes) as cluster:
         notes = cluster.replicas[(await cluster.leader()).id]
         await notes.do(Notes.mark)
@@ -236,6 +243,7 @@ async def test_each_call_of_a_batch_gets_its_own_error_at_the_timeout(autojump_c
 
 
 async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
+    """The repetition gets the results that the session has kept."""
     write, lost = service.Service._write, []
 
     async def lossy(self, header, calls, answers):
@@ -272,6 +280,7 @@ async def test_a_read_does_not_join_a_barrier_that_is_under_way(autojump_clock, 
 
 
 async def test_a_write_at_a_follower_does_not_wait_for_the_commit_delay(autojump_clock):
+    """On a network without latency it takes no time."""
     async with open_cluster(Notes) as cluster:
         leader = await cluster.leader()
         notes = next(it for name, it in cluster.replicas.items() if name != leader.id)
@@ -282,6 +291,8 @@ async def test_a_write_at_a_follower_does_not_wait_for_the_commit_delay(autojump
 
 
 async def test_a_slow_query_does_not_hold_the_others_of_its_batch(tmp_path):
+    """The slow one ends only after the quick one has its answer."""
+
     async def quick(client):
         rows = await client.read(Sales.rows)
         was_held = MAY_END.is_set()
@@ -319,6 +330,7 @@ def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone():
 
 
 def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
+    """There is no leader until the second server starts."""
     links, members = quorum.MemoryNetwork(), quorum.Members(["a", "b"])
 
     def replica(name):
@@ -334,6 +346,7 @@ def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
 
 
 def test_the_calls_of_a_database_get_different_random_numbers():
+    """They are still the same on all servers."""
     batch = join_calls([run("SELECT random()")] * 3)
     (one,), (other,) = (apply(start(), 1, batch) for _ in range(2))
     assert one == other
@@ -341,6 +354,7 @@ def test_the_calls_of_a_database_get_different_random_numbers():
 
 
 def test_a_rollback_in_a_batch_undoes_only_its_own_call():
+    """SQLite ends the whole transaction, so the calls before it are repeated."""
     machine, undone = start(), run(ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)")
     batch = join_calls([undone, run(ADD("a")), undone, undone, run(ADD("b")), undone])
     results, last = apply(machine, 1, batch, join_calls([run(ADD("c")), run(ADD("d"))]))
@@ -350,6 +364,7 @@ def test_a_rollback_in_a_batch_undoes_only_its_own_call():
 
 
 async def test_a_paused_database_is_resumed_beside_waiting_calls(autojump_clock):
+    """In one batch with them, the command that resumes it would be refused too."""
     async with open_cluster(Shop) as cluster:
         shop = cluster.replicas["n1"]
         await shop.do(Shop.add, "a")
