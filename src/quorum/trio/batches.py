@@ -171,6 +171,7 @@ def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
 
 
 _MOVED: Final[Call[Any]] = Call.__new__(Call)
+"""Takes the place of a call that has moved to another batch."""
 _MOVED.is_over = True
 
 

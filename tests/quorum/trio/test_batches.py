@@ -19,6 +19,7 @@ from quorum import NOW, Moment, aio, blocking, command, encode
 from quorum.machine import sessions
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
+from quorum.net.connection import Connection
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
 from quorum.testing.cluster import open_cluster
 from quorum.trio import batches
@@ -209,6 +210,25 @@ async def test_a_call_that_is_cancelled_at_once_is_not_sent(kind):
         await together((notes.do, Notes.add, 1), (cancelled, notes), (notes.do, Notes.add, 3))
         await cancelled(notes)
         assert sorted(await notes.read(Notes.all)) == [1, 3]
+
+
+async def test_a_call_that_is_cancelled_while_the_outbox_is_full_is_not_sent(monkeypatch):
+    """Its batch waits for room in the connection."""
+    scope = trio.CancelScope()
+
+    async def cancelled(notes):
+        with scope:
+            await notes.do(Notes.add, 2)
+
+    async def wait_room(_connection, _size):
+        scope.cancel()
+        await trio.lowlevel.checkpoint()
+
+    async with opened("client") as (notes, _):
+        monkeypatch.setattr(Connection, "buffered", 1)
+        monkeypatch.setattr(Connection, "wait_room", wait_room)
+        await together((notes.do, Notes.add, 1), (cancelled, notes))
+        assert await notes.read(Notes.all) == [1]
 
 
 async def test_a_cancelled_call_is_not_repeated_with_its_batch(autojump_clock):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import count
 from typing import Any, Final
@@ -61,10 +61,12 @@ class _Line:
         self.reads: set[int] = set()
         """The numbers of the reads under way. The server would stop their queries at the end."""
 
-    async def exchange(self, number: int, message: bytes) -> Any:
+    async def exchange(self, number: int, pack: Callable[[], bytes]) -> Any:
         """Send a request and return its reply; raise `Unavailable` if it could not be sent."""
-        if self.connection is not None:
+        message = pack()
+        if self.connection is not None and self.connection.buffered:
             await self.connection.wait_room(len(message))
+            message = pack()  # without the calls that were cancelled meanwhile
         if self.connection is None:
             raise Unavailable("the connection has ended")
         self.connection.send((message,))
@@ -165,7 +167,10 @@ class Channel:
                 self._failures[line.address] = f"no answer within {seconds:g} s"
                 raise Unavailable(self._describe_failures())
         number = next(self._numbers)
-        message = protocol.pack(number, *fields, *([batch.requests()] if batch else ()))
+
+        def pack() -> bytes:
+            return protocol.pack(number, *fields, *([batch.requests()] if batch else ()))
+
         view.move_to(self._cluster_id)
         if batch:
             line.batches[number] = batch
@@ -173,7 +178,7 @@ class Channel:
             line.reads.add(number)
         try:
             with trio.fail_at(deadline):
-                result = protocol.result_of(await line.exchange(number, message))
+                result = protocol.result_of(await line.exchange(number, pack))
         except Overloaded:
             raise  # the other servers would say the same
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:
@@ -273,7 +278,7 @@ class Channel:
                 self._leave(line, "the connection was idle")
                 return
             with suppress(ProposalError):
-                self.learn(_read_hello(await line.exchange(0, _HELLO)))
+                self.learn(_read_hello(await line.exchange(0, lambda: _HELLO)))
 
 
 def _read_hello(reply: list[Any]) -> Members:
