@@ -30,7 +30,7 @@ BENCHMARKS = {
     "balancer": "the load balancer: its cost in httpx; latency and failures beside round robin",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
-    "report": "all tables of docs/performance.md, measured again",
+    "report": "all tables of benchmarks/results.md, measured again",
 }
 
 

@@ -1,6 +1,6 @@
-"""Measure the tables of docs/performance.md again, and print the page or write it to a file.
+"""Measure the tables of benchmarks/results.md again, and print the page or write it to a file.
 
-    python -m benchmarks report --output docs/performance.md    # all tables: about half an hour
+    python -m benchmarks report --output benchmarks/results.md    # all tables: about half an hour
     python -m benchmarks report sqlite consul                   # only these
 
 Each table stands between a comment with its command line and `<!-- end -->`. Install the peers
@@ -20,7 +20,7 @@ from typing import Final
 
 from benchmarks.show import machine, parser_for
 
-PAGE: Final = Path(__file__).resolve().parent.parent / "docs" / "performance.md"
+PAGE: Final = Path(__file__).resolve().with_name("results.md")
 TABLE: Final = re.compile(
     r"<!-- python -m benchmarks (?P<command>(?P<name>\w+)[^\n]*) -->\n.*?<!-- end -->", re.DOTALL
 )
@@ -30,7 +30,7 @@ def main(argv: list[str] | None = None) -> None:
     """Run the benchmarks that the page names, and put their output into it."""
     parser = parser_for(__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="default: all on the page")
-    parser.add_argument("--page", type=Path, default=PAGE, help="default: docs/performance.md")
+    parser.add_argument("--page", type=Path, default=PAGE, help="default: benchmarks/results.md")
     parser.add_argument("--output", type=Path, help="by default the page is printed")
     options = parser.parse_args(argv)
     page = options.page.read_text()

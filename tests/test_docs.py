@@ -30,7 +30,7 @@ TESTS = [
     path.read_text()
     for path in (*ROOT.glob("tests/test_*.py"), *ROOT.glob("apps/*/tests/test_*.py"))
 ]
-PAGES = [*DOCS.rglob("*.md"), *ROOT.glob("apps/*/docs/*.md")]
+PAGES = [*DOCS.rglob("*.md"), *ROOT.glob("apps/*/docs/*.md"), *ROOT.glob("benchmarks/*.md")]
 
 
 def test_every_page_has_a_place_in_the_site():

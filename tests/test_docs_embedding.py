@@ -15,6 +15,7 @@ DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGES = (
     "embedding.md",
     "sqlite.md",
+    "upgrades.md",
     *sorted(f"guides/{page.name}" for page in DOCS.glob("guides/*.md")),
 )
 BLOCK = r"<!-- example: (\w+) -->\n```python\n((?:(?!```).)*)```\n\n```text\n(.*?)```"

@@ -19,6 +19,7 @@ DOCS = [
     ROOT / "README.md",
     *sorted((ROOT / "docs").rglob("*.md")),
     *sorted(ROOT.glob("apps/**/*.md")),
+    *sorted(ROOT.glob("benchmarks/*.md")),
 ]
 
 
@@ -48,17 +49,33 @@ def test_the_examples_run_as_written(name, printed):
     assert printed == done.stdout
 
 
+def anchors(page: Path) -> set[str]:
+    """Return the names under which GitHub and Sphinx link to the headings of a page."""
+    headings = re.findall(r"(?m)^#+ (.*)$", page.read_text())
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
 @pytest.mark.parametrize("path", DOCS, ids=lambda path: path.relative_to(ROOT).as_posix())
 def test_links_lead_somewhere(path):
-    """Relative links name files that are there."""
-    for target in re.findall(r"\]\(([^)#]+)(?:#[^)]*)?\)", path.read_text()):
-        if "://" not in target:
-            assert (path.parent / target).exists(), target
+    """Relative links name files and headings that are there."""
+    for file, anchor in re.findall(r"\]\((?!\w+://)([^)#]*)#?([^)]*)\)", path.read_text()):
+        target = path.parent / file if file else path
+        assert target.exists(), file
+        assert not anchor or anchor in anchors(target), f"{file}#{anchor}"
+
+
+def test_the_pages_that_the_library_names_exist():
+    """Docstrings and error messages refer to pages by their paths."""
+    text = "".join(path.read_text("utf-8") for path in ROOT.glob("src/**/*.py"))
+
+    assert [] == [
+        page for page in re.findall(r"(?<!/)docs/[\w/-]+\.md", text) if not (ROOT / page).exists()
+    ]
 
 
 def test_the_map_beside_the_paper_names_what_is_there():
     """Each `file: name` in the table is a definition in that file."""
-    text = (ROOT / "docs" / "beside-the-paper.md").read_text()
+    text = (ROOT / "docs" / "contributing" / "beside-the-paper.md").read_text()
     places = re.findall(r"`((?:quorum/|rumor/)?[a-z_]+(?:/[a-z_]+)*\.py)(?:: ([\w.]+))?`", text)
     assert len(places) > 25
     for file, name in places:

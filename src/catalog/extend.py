@@ -1,7 +1,7 @@
 """The names for features that are more than tables, commands and queries.
 
 Such a feature has parts that run on each agent or server, requests of its own, permissions, or a
-table with its own storage. See docs/extending.md.
+table with its own storage. See docs/contributing/extending.md.
 """
 
 from catalog.cluster.members import KnownAgents

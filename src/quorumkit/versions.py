@@ -6,7 +6,7 @@ changes: a later release may only add fields at its end, and those are ignored h
 
 A file of another version is refused as such, so that nobody takes it for a damaged one.
 
-`docs/compatibility.md` has the promise to users, and the steps to add a version.
+`docs/contributing/compatibility.md` has the promise to users, and the steps to add a version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The table of changes in `docs/guides/releases.md`, run against `quorum` and against `catalog`."""
+"""The table of changes in `docs/upgrades.md`, run against `quorum` and against `catalog`."""
 
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 

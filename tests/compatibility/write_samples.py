@@ -1,6 +1,6 @@
 """Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.3`.
 
-Never do that for a release that is published; see `docs/compatibility.md`.
+Never do that for a release that is published; see `docs/contributing/compatibility.md`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""docs/extending.md is true: its code, put where it says, works in a copy of the package."""
+"""The code of docs/contributing/extending.md works where the page says to put it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ import pytest
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[3]
-CODE = re.findall(r"```python\n(.*?)```", (ROOT / "docs/extending.md").read_text(), re.DOTALL)
+PAGE = (ROOT / "docs/contributing/extending.md").read_text()
+CODE = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 PROGRAM = """
 from random import Random

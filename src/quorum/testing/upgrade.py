@@ -56,7 +56,7 @@ def check_upgrade(
         check_upgrade(v1.Shop, v2.Shop, [encode(v1.Shop.order, "pear")])
 
     It compares the fields, commands, arguments and results of two classes, and lists every change
-    that `docs/guides/releases.md` does not allow. Then both releases apply the commands. They must
+    that `docs/upgrades.md` does not allow. Then both releases apply the commands. They must
     give the same results and reach the same state, and each must restore the other's snapshot. At
     last the new release migrates that state, and takes a snapshot of it.
 

@@ -101,7 +101,7 @@ CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
     ],
 )
 def test_documented_changes_pass(new):
-    """They are those of the table in `docs/guides/releases.md`."""
+    """They are those of the table in `docs/upgrades.md`."""
     check_upgrade(Old, new, CALLS)
 
 

@@ -1,4 +1,4 @@
-"""The replicated class in two releases, with each change that `docs/guides/releases.md` allows."""
+"""The replicated class in two releases, with each change that `docs/upgrades.md` allows."""
 
 from collections.abc import Callable
 from contextvars import ContextVar
