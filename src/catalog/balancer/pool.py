@@ -13,9 +13,12 @@ The policy then chooses among these instances.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
+from ipaddress import ip_address
 from itertools import accumulate, count
 from math import gcd, inf, log
 from random import Random
@@ -42,6 +45,8 @@ GOLDEN_RATIO: Final = 0.618
 """Steps of this part of a circle spread most evenly over it."""
 REASONS_MAX: Final = 10
 """The instances that an error describes."""
+HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
+"""Its last label is no number, or it would be an IP address."""
 
 
 class NoInstance(CatalogError):
@@ -142,6 +147,8 @@ class _State:
     health: Health = field(factory=Health)
     failure: str = ""
     """The reason of its last failure."""
+    hashed: bytes = b""
+    """Its name for consistent hashing; with its address only if another instance has that name."""
 
 
 @frozen(eq=False)
@@ -207,6 +214,9 @@ class Pool:
             if state.endpoint.problem and not endpoint.problem:
                 self._outliers.restore(state.health)  # the registry has seen it recover
             state.endpoint = endpoint
+        names = Counter(name for name, _, _ in self._states)
+        for (name, _, _), one in self._states.items():
+            one.hashed = f"{name}\0{one.endpoint.address if names[name] > 1 else ''}".encode()
         self._usable = [one for one in self._states.values() if not self._problem(one.endpoint)]
         self._outliers.update([one.health for one in self._usable])
         self._rotation_until = -inf
@@ -324,6 +334,8 @@ class Pool:
         for name, value in self.config.meta.items():
             if endpoint.meta.get(name) != value:
                 return f"its metadata lacks {name}={value}"
+        if not _is_host(endpoint.host):
+            return f"{endpoint.host!r} is neither a host name nor an IP address"
         return endpoint.problem or ("" if endpoint.weight else "its weight is 0")
 
     def _measure(self, state: _State, took: float, now: float) -> None:
@@ -384,6 +396,15 @@ class Pool:
         self._budget, self._budget_at = min(self._budget + earned, self.config.retry_burst), now
 
 
+def _is_host(text: str) -> bool:
+    """Return whether a URL can have this host. A registry also accepts other texts."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return HOST_NAME.fullmatch(text) is not None
+    return True
+
+
 def _is_due(health: Health, now: float) -> bool:
     """Return whether an instance is not ejected, or may get its probe."""
     return not health.ejected or health.probe_at <= now
@@ -393,7 +414,7 @@ def _by_hash(choices: Sequence[_State], key: bytes) -> _State:
     """Choose by weighted rendezvous hashing (Schindelhauer and Schomaker, 2005)."""
 
     def score(one: _State) -> float:
-        digest = blake2b(f"{one.endpoint.name}\0".encode() + key, digest_size=6).digest()
+        digest = blake2b(one.hashed + key, digest_size=6).digest()
         return -one.endpoint.weight / log((int.from_bytes(digest) + 0.5) / 2**48)
 
     return max(choices, key=score)

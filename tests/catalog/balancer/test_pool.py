@@ -178,6 +178,25 @@ def test_keys_share_by_weight_and_only_those_of_a_lost_instance_move():
     assert {"1"} == {before[key] for key in before if before[key] != after[key]}
 
 
+def test_keys_are_spread_over_instances_with_the_same_name():
+    """A custom registry may give each row the name of its service."""
+    pool = pool_of(*(Endpoint("web", "10.0.0.1", port) for port in (80, 81)))
+    for key in range(50):
+        send(pool, 1, key=str(key))
+
+    assert all(one.requests > 10 for one in pool.statistics())
+
+
+@pytest.mark.parametrize("host", ["http://db", "10.0.0.2:80", "a b", "a..b", "999.0.0.1", "[::1]"])
+def test_an_instance_with_an_invalid_host_gets_no_request(host):
+    """The HTTP libraries would refuse its URL, so its share of the requests would always fail."""
+    valid = ["10.0.0.1", "::1", "fe80::1%eth0", "web_1", "1.example.org.", "3f2a"]
+    pool = pool_of(*(Endpoint(one, one, 80) for one in [host, *valid]))
+
+    assert set(valid) == set(send(pool, 60))
+    assert pool.explain().endswith(f"{host!r} is neither a host name nor an IP address")
+
+
 def test_a_slow_instance_gets_few_requests_until_it_is_fast_again():
     """Its latency is forgotten after a while, so it is measured again."""
     pool, now = pool_of(*"abcde"), 0.0
