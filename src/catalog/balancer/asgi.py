@@ -12,6 +12,7 @@ import asyncio
 import logging
 import os
 import signal
+import socket
 import threading
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack, suppress
@@ -125,22 +126,23 @@ class Registered:
 
     async def _run_lifespan(self, scope: Message, receive: Receive, send: Send) -> None:
         registration: _Registration | None = None
-        received = answered = False
+        received = answered = is_ending = False
 
         async def receive_noting() -> Message:
-            nonlocal received
+            nonlocal received, is_ending
             received = True
             message = await receive()
-            if message["type"] == "lifespan.shutdown" and registration is not None:
+            is_ending = message["type"] == "lifespan.shutdown"
+            if is_ending and registration is not None:
                 registration.stop()
             return message
 
         async def send_noting(message: Message) -> None:
-            nonlocal registration, answered
+            nonlocal registration, answered, is_ending
             if not message["type"].startswith("lifespan."):
                 raise RuntimeError("the application does not support the lifespan protocol")
-            answered = True
-            if message["type"] == "lifespan.startup.complete":
+            answered, is_ending = True, message["type"] != "lifespan.startup.complete"
+            if not is_ending:
                 registration = _Registration(self.service, self._access, self._drain)
                 self._registration = registration
             await send(message)
@@ -155,6 +157,7 @@ class Registered:
                 if not received:
                     await receive()
                 await send_noting({"type": "lifespan.startup.complete"})
+            if not is_ending:  # the server also runs an application that has nothing to shut down
                 await receive_noting()
                 await send({"type": "lifespan.shutdown.complete"})
         finally:
@@ -173,20 +176,23 @@ class _Registration:
         self._loop, self._listeners = EventLoop(), _Listeners(service.port)
         self._serving = trio.CancelScope()
         self._background = Background(f"catalog registration of {service.name}", self._run)
+        self._process, self._wakeups = os.getpid(), _Wakeups()
         self._server_handler = signal.getsignal(signal.SIGTERM)
         in_main_thread = threading.current_thread() is threading.main_thread()
         if in_main_thread and self._server_handler is not None:
             signal.signal(signal.SIGTERM, self._on_sigterm)
+            self._wakeups.divert()
 
     def stop(self) -> None:
         """Deregister, if that has not happened yet."""
         self._background.stop()
         self._listeners.stop_watching()
         self._give_back_sigterm()
+        self._wakeups.close()
 
     def _on_sigterm(self, _number: int, _frame: FrameType | None) -> None:
         """Begin to leave. A worker may get the signal with its group, and from its master too."""
-        if self._has_left:
+        if self._has_left or os.getpid() != self._process:  # a `fork` inherits the handler
             self._give_back_sigterm()
             signal.raise_signal(signal.SIGTERM)
         elif not self.is_leaving:
@@ -196,6 +202,8 @@ class _Registration:
     def _give_back_sigterm(self) -> None:
         if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
             signal.signal(signal.SIGTERM, self._server_handler)
+        if os.getpid() == self._process:  # or the signal of a child would stop its parent
+            self._wakeups.give_back()
 
     async def _run(self) -> None:
         with self._serving:
@@ -227,6 +235,46 @@ class _Registration:
         answered, own_loop = trio.Event(), EventLoop()
         self._loop.call_soon(partial(own_loop.call_soon, answered.set))
         await answered.wait()
+
+
+class _Wakeups:
+    """Keeps SIGTERM from a server that uses `add_signal_handler` of asyncio, as Hypercorn does.
+
+    Such a loop needs no handler: it reads the number of each signal from the descriptor of
+    `signal.set_wakeup_fd`. So this class sets another one, and passes on all other numbers.
+    """
+
+    def __init__(self) -> None:
+        self._original = self._own = -1
+        self._resources = ExitStack()
+
+    def divert(self) -> None:
+        """Begin to filter; call it in the main thread."""
+        if os.name != "posix" or sniffio.current_async_library() != "asyncio":
+            return
+        reader, writer = map(self._resources.enter_context, socket.socketpair())
+        reader.setblocking(False)
+        writer.setblocking(False)
+        loop = asyncio.get_running_loop()
+        loop.add_reader(reader, self._pass_on, reader)
+        self._resources.callback(loop.remove_reader, reader)
+        self._own = writer.fileno()
+        self._original = signal.set_wakeup_fd(self._own)
+
+    def _pass_on(self, reader: socket.socket) -> None:
+        with suppress(BlockingIOError):
+            numbers = reader.recv(4096).replace(bytes([signal.SIGTERM]), b"")
+            if numbers and self._original != -1:
+                os.write(self._original, numbers)
+
+    def give_back(self) -> None:
+        """Let the loop see all signals again; a signal handler may call it."""
+        own, self._own = self._own, -1
+        if own != -1 and (present := signal.set_wakeup_fd(self._original)) != own:
+            signal.set_wakeup_fd(present)  # the program has set another one meanwhile
+
+    def close(self) -> None:
+        self._resources.close()
 
 
 class _Listeners:

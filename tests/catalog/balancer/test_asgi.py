@@ -59,6 +59,19 @@ def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
 
 
 @pytest.mark.long
+def test_an_application_without_a_shutdown_stays_registered(agent, port):
+    """Its lifespan ends after the startup, and servers go on with it."""
+
+    async def only_startup(_scope, receive, send):
+        await receive()
+        await send({"type": "lifespan.startup.complete"})
+
+    with serving(Registered(only_startup, Service("web", port=port), agent=agent.address)):
+        wait_until(lambda: agent.lookup("web").instances)
+
+    assert not agent.lookup("web").instances
+
+
 def test_the_registration_outlives_its_agent(port, unused_address):
     """The new agent has lost everything."""
     service = Service("web", address="127.0.0.1", port=port)

@@ -33,12 +33,15 @@ def start(tmp_path):
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
         here = Path(__file__).parent
-        line = [sys.executable, "-m", server, "--log-level=warning", *flags]
+        line = [sys.executable, "-m", server.split()[0], "--log-level=warning", *flags]
         if server == "uvicorn":
             line += ["--factory", "provider:app", f"--port={port}", f"--app-dir={here}"]
+        elif server == "hypercorn":
+            line += [f"{here}/provider:app()", f"--bind=127.0.0.1:{port}", "--workers=0"]
         else:
+            worker = "asgi" if server == "gunicorn asgi" else "uvicorn.workers.UvicornWorker"
             line += ["provider:app()", f"--bind=127.0.0.1:{port}", f"--pythonpath={here}"]
-            line += ["--worker-class=uvicorn.workers.UvicornWorker"]
+            line += [f"--worker-class={worker}"]
         settings = {"CATALOG_AGENT": agent, "PORT": str(port), "POSTS": str(tmp_path / "posts")}
         processes.append(subprocess.Popen(line, env=os.environ | settings, start_new_session=True))
         return processes[-1], port
@@ -185,9 +188,26 @@ def test_a_second_sigterm_does_not_end_the_draining(start, agent, monkeypatch):
     assert "close" == httpx.get(f"http://127.0.0.1:{port}/").headers["Connection"]
 
 
-def test_a_worker_answers_each_connection_that_it_accepts(start, agent):
+@pytest.mark.parametrize("kind", ["hypercorn", "gunicorn asgi"])
+def test_a_server_whose_event_loop_takes_the_signals_drains_too(start, agent, monkeypatch, kind):
+    """It still gets the other signals."""
+    monkeypatch.setenv("DRAIN", "600")
+    server, port = start(agent.address, server=kind)
+    wait_until(lambda: agent.lookup("web").instances)
+    (worker,) = workers_at(port)
+    server.terminate()
+    wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+    time.sleep(1.5)  # gunicorn looks once a second whether it is to stop
+
+    assert "close" == httpx.get(f"http://127.0.0.1:{port}/").headers["Connection"]
+    os.kill(worker, signal.SIGINT)
+    server.wait(PATIENCE)
+
+
+@pytest.mark.parametrize("kind", ["uvicorn", "hypercorn"])
+def test_a_worker_answers_each_connection_that_it_accepts(start, agent, kind):
     """The server would close one whose request is still on its way, so the port closes first."""
-    server, port = start(agent.address)
+    server, port = start(agent.address, server=kind)
     wait_until(lambda: agent.lookup("web").instances)
     server.terminate()
     with suppress(ConnectionRefusedError):
@@ -196,6 +216,7 @@ def test_a_worker_answers_each_connection_that_it_accepts(start, agent):
                 time.sleep(0.1)
                 connection.sendall(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")
                 assert connection.recv(100).startswith(b"HTTP/1.1 200")
+    server.wait(PATIENCE)
 
 
 def test_the_workers_of_a_server_are_one_instance(start, agent):
