@@ -1,24 +1,32 @@
-"""A replicated counter: three servers have the same total, and any of them may be asked.
+"""A replicated counter, as you would run it on three machines.
 
-They share a process here; `counter_servers.py` runs them as processes, with disks and TCP.
+    python counter.py ann /var/lib/counter ann=10.0.0.1:7000,bob=10.0.0.2:7000,...
+
+and likewise as bob and as cem. Each adds the numbers that it reads, a line each, and prints the
+total. Without arguments it starts three such processes here, and kills one.
 
 Prints:
     ann adds 40: 40
     bob adds 2: 42
-    cem has 42
+    ann is killed
+    cem adds 1: 43
 """
 
-import trio
+import socket
+import sys
+from contextlib import ExitStack
+from subprocess import PIPE, Popen
+from tempfile import TemporaryDirectory
+
 from attrs import define
 
-from quorum import Members, MemoryNetwork, MemoryStorage, Replica, command, open_replica
-
-NAMES = ("ann", "bob", "cem")
+from quorum import command
+from quorum.blocking import serve
 
 
 @define
 class Counter:
-    """The replicated state. Only commands change it, in the same order on every server."""
+    """The replicated state."""
 
     total: int = 0
 
@@ -29,26 +37,54 @@ class Counter:
         return self.total
 
 
-async def serve(
-    name: str, network: MemoryNetwork, *, task_status: trio.TaskStatus[Replica[Counter]]
-) -> None:
-    """Run one server."""
-    storage = MemoryStorage(members=Members(voters=NAMES))
-    async with open_replica(name, Counter(), storage=storage, links=network.link(name)) as replica:
-        task_status.started(replica)
-        await trio.sleep_forever()
+def run_server(name: str, directory: str, members: str) -> None:
+    """Run one server until there is nothing more to read."""
+    with serve(Counter(), name=name, directory=directory, members=members) as counter:
+        for line in sys.stdin:
+            print(counter.do(Counter.add, int(line)), flush=True)
 
 
-async def main() -> None:
-    """Start three servers, and count."""
-    network = MemoryNetwork()
-    async with trio.open_nursery() as nursery:
-        ann, bob, cem = [await nursery.start(serve, name, network) for name in NAMES]
-        print("ann adds 40:", await ann.do(Counter.add, 40))
-        print("bob adds 2:", await bob.do(Counter.add, 2))
-        print("cem has", await cem.read(lambda counter: counter.total))
-        nursery.cancel_scope.cancel()
+def free_port() -> int:
+    """Return a port that is currently free."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port: int = listener.getsockname()[1]
+        return port
+
+
+def add(name: str, server: "Popen[str]", number: int) -> None:
+    """Ask a server to add a number, and print its answer."""
+    assert server.stdin is not None
+    assert server.stdout is not None
+    print(number, file=server.stdin, flush=True)
+    print(f"{name} adds {number}:", server.stdout.readline().strip())
+
+
+def main() -> None:
+    """Start three servers, count, kill one, and go on counting."""
+    members = ",".join(f"{name}=127.0.0.1:{free_port()}" for name in ("ann", "bob", "cem"))
+    with TemporaryDirectory() as home, ExitStack() as stack:
+        ann, bob, cem = [
+            stack.enter_context(
+                Popen(
+                    [sys.executable, __file__, name, f"{home}/{name}", members],
+                    stdin=PIPE,
+                    stdout=PIPE,
+                    text=True,
+                )
+            )
+            for name in ("ann", "bob", "cem")
+        ]
+        add("ann", ann, 40)
+        add("bob", bob, 2)
+        ann.kill()
+        print("ann is killed")
+        add("cem", cem, 1)
+        bob.kill()
+        cem.kill()
 
 
 if __name__ == "__main__":
-    trio.run(main)
+    if sys.argv[1:]:
+        run_server(*sys.argv[1:])
+    else:
+        main()

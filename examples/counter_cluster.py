@@ -1,11 +1,11 @@
-"""A server of a cluster that forms itself: counter_cluster.py NAME HOST:PORT SEED:PORT DIR."""
+"""A server of a self-forming cluster. Usage: counter_cluster.py NAME HOST:PORT SEED:PORT DIR."""
 
 import sys
 
 from catalog import AgentConfig, blocking
 from quorum.batteries import Counter
 
-name, bind, seed, home = sys.argv[1:]
+name, bind, seed, home = sys.argv[1:] if len(sys.argv) == 5 else sys.exit(__doc__)
 config = AgentConfig(
     name, server=True, bind=bind, data_dir=home, bootstrap_expect=3, join=[seed], retry_join=300
 )

@@ -1,4 +1,7 @@
-"""A registry of GPU workers: python gpus.py NAME BIND SEED [MODEL]; without a model, a server."""
+"""A registry of GPU workers. Usage: gpus.py NAME HOST:PORT SEED:PORT [MODEL].
+
+Start three servers, which have no model, and then any number of workers.
+"""
 
 import sys
 from contextlib import suppress
@@ -83,4 +86,6 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
 
 
 if __name__ == "__main__":
+    if len(sys.argv) not in (4, 5):
+        sys.exit(__doc__)
     trio.run(lambda: main(*sys.argv[1:]))

@@ -12,9 +12,9 @@ from tempfile import TemporaryDirectory
 
 from attrs import define, field
 
-from quorum import JournalStorage, Members, TcpLinks, command
+from quorum import command
 from quorum.batteries import Counter, Lock, hold
-from quorum.blocking import Replica, open_replica
+from quorum.blocking import Replica, serve
 
 
 @define
@@ -60,26 +60,13 @@ def free_address() -> str:
 
 def main() -> None:
     """Start three servers, here in one process; sell, and count."""
-    addresses = {name: free_address() for name in ("ann", "bob", "cem")}
-    members = Members(voters=tuple(addresses))
+    members = {name: free_address() for name in ("ann", "bob", "cem")}
     with TemporaryDirectory() as home, ExitStack() as servers:
         ann, bob, cem = [
             servers.enter_context(
-                open_replica(
-                    name,
-                    App(),
-                    storage=JournalStorage(
-                        f"{home}/{name}", node=name, cluster="hall", members=members
-                    ),
-                    links=TcpLinks(
-                        name,
-                        "hall",
-                        listen=("127.0.0.1", int(address.rpartition(":")[2])),
-                        addresses=addresses,
-                    ),
-                )
+                serve(App(), name=name, directory=f"{home}/{name}", members=members)
             )
-            for name, address in addresses.items()
+            for name in members
         ]
         print("ann sells seat 7 to eva:", ann.part(lambda app: app.hall).do(Hall.sell, 7, "eva"))
         print("bob sells seat 7 to udo:", bob.part(lambda app: app.hall).do(Hall.sell, 7, "udo"))

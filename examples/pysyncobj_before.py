@@ -1,7 +1,11 @@
 """Seats of a hall, sold by three servers: a program on PySyncObj, before it is moved.
 
-It needs `pip install pysyncobj`, which the tests do not have; `pysyncobj_after.py` is the same on
-quorumkit. It was run with PySyncObj 0.3.17, and printed what the other one prints.
+Usage: `pip install pysyncobj`, then run it. `pysyncobj_after.py` is the same on quorumkit.
+
+Prints:
+    ann sells seat 7 to eva: True
+    bob sells seat 7 to udo: False
+    the books: 1 sold, 99 free
 """
 
 # mypy: ignore-errors
@@ -9,8 +13,11 @@ quorumkit. It was run with PySyncObj 0.3.17, and printed what the other one prin
 import socket
 import time
 
-from pysyncobj import SyncObj, SyncObjConf, replicated
-from pysyncobj.batteries import ReplCounter, ReplLockManager
+try:
+    from pysyncobj import SyncObj, SyncObjConf, replicated
+    from pysyncobj.batteries import ReplCounter, ReplLockManager
+except ModuleNotFoundError:
+    raise SystemExit(__doc__) from None
 
 
 class Hall(SyncObj):

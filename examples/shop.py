@@ -1,7 +1,7 @@
 """A FastAPI service on a replicated SQLite database. See docs/guides/web.md.
 
-quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
-SHOP_SERVERS=127.0.0.1:7000 uvicorn shop:app --workers 2
+Usage: quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
+ then: SHOP_SERVERS=127.0.0.1:7000 uvicorn shop:app --workers 2
 """
 
 import os
@@ -54,3 +54,7 @@ async def add(order: Order) -> None:
 @app.get("/orders")
 async def orders() -> list[Order]:
     return list(await app.state.shop.read(Shop.orders))
+
+
+if __name__ == "__main__":
+    raise SystemExit(__doc__)

@@ -1,8 +1,7 @@
-"""Each example runs as it is, in a process of its own, and prints what its docstring says.
+"""Each example runs without arguments, in a process of its own, or prints its usage.
 
-A file `examples/x.py` is run as `python examples/x.py`, a folder with a `__main__.py` as
-`python examples/x`. The docstring of either ends with `Prints:` and the exact lines, indented.
-One without it needs something that the tests do not install, and is not run.
+Its docstring says which. It ends with `Prints:` and the exact lines, indented; or it has `Usage:`,
+and is printed by an example that lacks its arguments or its library.
 """
 
 from __future__ import annotations
@@ -20,23 +19,17 @@ pytestmark = pytest.mark.long
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 
 
-def promised(path: Path) -> str | None:
-    """Return the output that an example's docstring promises."""
-    text = ast.get_docstring(ast.parse(path.read_text())) or ""
-    _, marker, lines = text.partition("\nPrints:\n")
-    return textwrap.dedent(lines).strip() if marker else None
-
-
-FILES = [*sorted(EXAMPLES.glob("*.py")), *sorted(EXAMPLES.glob("*/__main__.py"))]
-PROMISES = {path: lines for path in FILES if (lines := promised(path)) is not None}
-
-
-@pytest.mark.parametrize("path", PROMISES, ids=lambda path: str(path.relative_to(EXAMPLES)))
+@pytest.mark.parametrize("path", sorted(EXAMPLES.glob("*.py")), ids=lambda path: path.name)
 def test_an_example_prints_what_it_promises(path):
     """It also exits by itself, with warnings treated as errors."""
-    target = path.parent if path.name == "__main__.py" else path
-    line = [sys.executable, "-W", "error", str(target)]
+    text = ast.get_docstring(ast.parse(path.read_text())) or ""
+    _, marker, promised = text.partition("\nPrints:\n")
+    line = [sys.executable, "-W", "error", str(path)]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
 
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.strip() == PROMISES[path]
+    if "Usage:" in text and done.stderr.strip() == text:
+        assert done.returncode == 1
+    else:
+        assert done.returncode == 0, done.stderr
+        assert marker
+        assert done.stdout.strip() == textwrap.dedent(promised).strip()

@@ -57,7 +57,7 @@ QUICK: Final = (
 )
 """Tests of annotations, encodings, threads and child processes, and some for each library."""
 EXAMPLES_NEED: Final = re.compile(
-    r"^(from|import) (fastapi|grpc|httpx|pysyncobj|starlette)\b", re.MULTILINE
+    r"^ *(from|import) (fastapi|grpc|httpx|pysyncobj|starlette)\b", re.MULTILINE
 )
 """Finds the libraries of those examples that the wheel alone cannot run."""
 
