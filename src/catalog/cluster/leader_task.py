@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from quorum import NotLeader, ProposalError, QuorumError, Role, Stopped
+import quorum
+from quorum import NotLeader, ProposalError, QuorumError, Stopped
 from quorumkit.nursery import background_tasks
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ async def repeat_while_leading(
 
 
 def _term_as_leader(announced: Announce) -> int | None:
-    return announced.term if announced.role is Role.LEADER else None
+    return announced.term if announced.role is quorum.Role.LEADER else None
 
 
 async def _repeat(

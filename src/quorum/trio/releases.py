@@ -10,15 +10,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from logging import ERROR
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
 from quorum.errors import CommandFailed, QuorumError
 from quorum.log import log_event
 from quorum.objects.commands import Command, NotUpgraded, Path
-from quorum.objects.replicated_object import Replicated
-from quorum.trio.server import Server
+
+if TYPE_CHECKING:  # a client agent of `catalog` imports this module, and needs no server
+    from quorum.objects.replicated_object import Replicated
+    from quorum.trio.server import Server
 
 RELEASE_SECONDS: Final = 0.5
 """The interval at which a leader looks at the reports. A first command may record the schema."""

@@ -75,8 +75,10 @@ def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
 
 @pytest.mark.long
 def test_a_client_agent_does_not_load_raft():
-    """That would be a sixth of the time of its start."""
+    """That would be a sixth of the time of its start. It shares types and sessions with it."""
+    needed = {"quorum.core", "quorum.core.messages"}
+    needed |= {"quorum.trio", "quorum.trio.releases", "quorum.trio.retry", "quorum.trio.session"}
     code = "import sys, catalog.standard; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
-    assert [] == [one for one in loaded if one.startswith(("quorum.core", "quorum.trio"))]
+    assert needed >= {one for one in loaded if one.startswith(("quorum.core", "quorum.trio"))}
