@@ -14,6 +14,7 @@ from tests.sabotage.rows import Named, broken
 
 ERRORS = "tests/quorum/machine/test_local_errors.py::"
 SHARED = "tests/quorum/objects/test_shared_objects.py::"
+COLUMNS = "tests/quorum/objects/test_columns.py::"
 COMPARISON = "tests/quorum/trio/test_comparison.py::"
 OUTVOTED = "tests/quorum/core/extensions/test_outvoted.py::"
 
@@ -34,6 +35,27 @@ def callers_error_stops_the_server(patch):
 def shared_object_restored_twice(patch):
     """A snapshot makes two objects of one."""
     patch.setattr("quorum.objects.object_snapshot.shared_places", lambda _: [])
+
+
+@broken(Named(COLUMNS + "test_a_class_that_runs_its_own_code_is_read_back"))
+def columns_trust_every_class(patch):
+    """A snapshot holds records that their class would change when they are restored."""
+    patch.setattr("quorum.objects.columns.only_stores_fields", lambda _: True)
+
+
+@broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
+def columns_lose_other_attributes(patch):
+    """A snapshot drops an attribute that is no field."""
+    patch.setattr("quorum.objects.columns.are_only_parts", lambda *_: True)
+
+
+@broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
+def columns_accept_subclasses(patch):
+    """A snapshot turns an object of a subclass into one of its base class."""
+    patch.setattr(
+        "quorum.objects.columns._are_all",
+        lambda kind, values: all(isinstance(one, kind) for one in values),
+    )
 
 
 @broken(

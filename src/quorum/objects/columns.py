@@ -123,7 +123,7 @@ class Columns:
         inner = depth_max - 1 if depth_max and is_simple else None  # else it is verified as a whole
         types = [filled(hints.get(name, Any), held) for name in field_names(kind) or ()]
         parts = [self._layout_of(one, inner, outer) for one in types]
-        defaults = {}
+        defaults: dict[str, Any] = {}
         if self._is_immutable and self._converter.omits_defaults(kind):
             for name, default in field_defaults(kind).items():
                 with suppress(TypeError, LookupError):  # it depends on the record, or is none

@@ -132,7 +132,7 @@ def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
         if depth_max > 1 and len(set(kinds)) == 1 and are_only_parts(kinds[0], values):
             columns = zip(columns_of(kinds[0], values), columns_of(kinds[0], copies), strict=True)
             pairs = chain.from_iterable(zip(*map(blocks, pair), strict=True) for pair in columns)
-            return any(differ(*pair, depth_max - 1) for pair in pairs)
+            return any(differ(ones, others, depth_max - 1) for ones, others in pairs)
     return any(map(difference, values, copies, repeat(depth_max)))
 
 

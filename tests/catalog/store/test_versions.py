@@ -133,7 +133,9 @@ async def test_a_rollback_is_possible_until_the_version_is_raised(autojump_clock
         for name in ("s1", "s2"):
             await restart(cluster, name, SECOND)
         await restart(cluster, "s3", evolve(SECOND, version=1))  # holds the version back
-        for _ in range(cluster.nodes["s1"].config.raft.tuning.snapshot_entries * 2):
+        interval = cluster.nodes["s1"].config.raft.tuning.snapshot_entries
+        assert interval is not None
+        for _ in range(2 * interval):
             total = await client.do(Add(1))
         assert all(server.raft.statistics().snapshot_index for server in cluster.servers)
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from types import GenericAlias
 from typing import Any, Generic, TypeVar
 
 import attrs
@@ -22,6 +23,7 @@ from quorum.objects.columns import Columns, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
 from quorum.objects.replicated_object import Replicated
+from quorum.objects.schema_in_force import SchemaInForce, encode_schemas
 from quorum.objects.shared_objects import may_have_shared, shared_places
 
 T = TypeVar("T")
@@ -276,7 +278,7 @@ class Converted:
 @pytest.mark.parametrize("kind", [Doubled, Handwritten, Assigned, WithProperty, Converted])
 def test_a_class_that_runs_its_own_code_is_read_back(kind):
     """A look at the classes of its fields would find nothing."""
-    columns = Columns(list[kind])
+    columns = Columns(GenericAlias(list, kind))
 
     assert [kind(0)] == through(columns, [kind(0)])
     with pytest.raises(ValueError, match="unchanged"):
@@ -294,6 +296,7 @@ def test_an_object_in_two_blocks_stays_one_object():
     """The snapshot has columns, in which the name of a field appears once for each block."""
     machine = Replicated(Jobs())
     machine.state = many_jobs()
+    machine.schema = SchemaInForce(encode_schemas(machine.schemas), machine.schemas)
     machine.state.jobs["0"].tags = machine.state.jobs[str(BLOCK)].tags
 
     machine.restore(data := machine.snapshot())
