@@ -26,6 +26,7 @@ import inspect
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from itertools import chain, count, islice, repeat
 from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeAlias, get_args, get_origin
@@ -54,6 +55,9 @@ Column: TypeAlias = list[Any]
 Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
 """Makes records from the values of their fields, with one list for each field."""
 
+LEVELS_MAX: Final = 10
+"""Values that are nested more deeply are rows. This also ends a type that refers to itself."""
+
 _SCALARS: Final = (str, int, bytes, bool, float)
 
 
@@ -70,7 +74,8 @@ class Columns:
     ) -> None:
         """With `is_immutable`, nothing in such a value can change, and equal parts are shared."""
         self._converter, self._is_immutable = converter, is_immutable
-        self._layout = self._layout_of(kind, DEPTH_MAX if verify else None, ())
+        self._layout_of = cache(self._new_layout)
+        self._layout = self._layout_of(kind, 0, verify=verify)
 
     def pack(self, value: Any) -> Column:
         """Return the column of one value. With `verify`, raise any error if that would change."""
@@ -100,35 +105,36 @@ class Columns:
         call = kind if positional == list(map(keywords.get, names)) else make
         return lambda columns: list(map(call, *columns))
 
-    def _layout_of(self, kind: Any, depth_max: int | None, outer: tuple[Any, ...]) -> _Layout:
-        form = Form(kind, self._converter)
+    def _new_layout(self, kind: Any, level: int, *, verify: bool) -> _Layout:
+        form, depth_max = Form(kind, self._converter), DEPTH_MAX - level if verify else None
         origin, arguments = get_origin(kind) or kind, get_args(kind)
         if kind in _SCALARS:
             return _Scalars(form, depth_max, kind)
-        with suppress(TypeError):  # a field has a type that only its class can convert
-            if _is_record(origin) and origin not in outer:
-                return self._records(kind, depth_max, (*outer, origin))
-        if origin in (list, tuple, dict) and arguments:
-            inner = depth_max and depth_max - 1
-            parts = [self._layout_of(one, inner, outer) for one in arguments if one is not ...]
+        if level < LEVELS_MAX and _is_record(origin):
+            with suppress(TypeError):  # a field has a type that only its class can convert
+                return self._records(kind, level, _Layout(form, depth_max))
+        if level < LEVELS_MAX and origin in (list, tuple, dict) and arguments:
+            types = [one for one in arguments if one is not ...]
+            parts = [self._layout_of(one, level + 1, verify=verify) for one in types]
             if not self._is_immutable or any(isinstance(one, _Split) for one in parts):
                 is_fixed = origin is tuple and arguments[-1] is not ...
                 return (_Tuples if is_fixed else _Containers)(form, depth_max, origin, parts)
         return (_Encoded if self._is_immutable else _Layout)(form, depth_max)
 
-    def _records(self, annotation: Any, depth_max: int | None, outer: tuple[Any, ...]) -> _Records:
-        form, kind = Form(annotation, self._converter), get_origin(annotation) or annotation
+    def _records(self, annotation: Any, level: int, rows: _Layout) -> _Records:
+        kind = get_origin(annotation) or annotation
         held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
         hints, is_simple = field_hints(kind), only_stores_fields(kind)
-        inner = depth_max - 1 if depth_max and is_simple else None  # else it is verified as a whole
+        verify = is_simple and rows.depth_max is not None  # another record is verified as a whole
         types = [filled(hints.get(name, Any), held) for name in field_names(kind) or ()]
-        parts = [self._layout_of(one, inner, outer) for one in types]
+        parts = [self._layout_of(one, level + 1, verify=verify) for one in types]
         defaults: dict[str, Any] = {}
         if self._is_immutable and self._converter.omits_defaults(kind):
             for name, default in field_defaults(kind).items():
                 with suppress(TypeError, LookupError):  # it depends on the record, or is none
                     defaults |= {name: default()} if default else {}
-        return _Records(form, depth_max, kind, parts, defaults, self.maker(annotation), is_simple)
+        make = self.maker(annotation)
+        return _Records(rows.form, rows.depth_max, kind, parts, defaults, make, is_simple)
 
 
 def column_of(plain: Any) -> Column:

@@ -25,7 +25,7 @@ from quorum.objects.schema_in_force import STATE, SchemaInForce, Schemas, encode
 from quorum.objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
 from quorum.objects.translation import Untranslatable
 
-_LEVELS_MAX: Final = 4 * DEPTH_MAX
+_CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
 """Levels of CBOR: those of a column that was read back alone, and of the columns around it."""
 
 _STATE_KEY: Final = "state"
@@ -107,7 +107,7 @@ class ObjectSnapshots:
 
     def _decode(self, data: bytes) -> tuple[Any, SchemaInForce | None]:
         with Interruptible(data) as source:
-            found, schema = cbor2.load(source, max_depth=_LEVELS_MAX), None
+            found, schema = cbor2.load(source, max_depth=_CBOR_DEPTH_MAX), None
             if _SCHEMA_KEY in found:
                 written = schema = SchemaInForce(found[_SCHEMA_KEY], self.schemas)
                 schema.check()

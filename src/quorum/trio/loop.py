@@ -104,12 +104,7 @@ class Loop:
                 has_peers=lambda: len(core.statistics().members.everyone) > 1,
             )
         self.snapshots = SnapshotTaker(
-            host,
-            storage,
-            offloader,
-            self.inbox,
-            self.counters,
-            turn=lambda: turn_of(self.id, core.statistics().members),
+            host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
         )
         self.applier = Applier(
             host,
@@ -203,6 +198,9 @@ class Loop:
             await inbox.wait()
             if pending.deadline <= self._now():
                 pending.expire(self._now())
+
+    def _snapshot_turn(self) -> int:
+        return turn_of(self.id, self.core.statistics().members)
 
     def _on_request(self) -> None:
         """Wake the loop for a new request, or step the core at once if there is only one caller."""

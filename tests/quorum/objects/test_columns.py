@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from pydantic import BaseModel
 
 from quorum import command
-from quorum.objects.columns import Columns, plain_of
+from quorum.objects.columns import LEVELS_MAX, Columns, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
 from quorum.objects.replicated_object import Replicated
@@ -312,6 +312,19 @@ def test_containers_end_anywhere_in_a_block(size):
     value = [{at: [at % 3] * 2 for at in range(size)}, {}, {0: []}]
 
     assert value == through(Columns(list[dict[int, list[int]]]), value)
+
+
+def test_a_type_that_refers_to_itself_ends_in_rows():
+    """The limit of nesting counts the levels of both."""
+    job = many_jobs().jobs["0"]
+    for _ in range(LEVELS_MAX):
+        job = dataclasses.replace(job, steps=[job])
+    assert job == through(Columns(Job), job)
+
+    for _ in range(DEPTH_MAX // 2 - LEVELS_MAX):
+        job = dataclasses.replace(job, steps=[job])
+    with pytest.raises(ValueError, match="unchanged"):
+        Columns(Job).pack(job)
 
 
 def test_a_reader_with_other_classes_reads_rows():

@@ -67,6 +67,7 @@ async def running(names="a"):
         await cluster.start()
         yield apply, machines
         nursery.cancel_scope.cancel()
+    assert cluster.failure is None
 
 
 async def test_a_few_slow_commands_cause_a_snapshot(autojump_clock):
