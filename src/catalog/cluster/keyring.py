@@ -32,7 +32,6 @@ log = logging.getLogger("catalog")
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
 CHANGES: Final = {
-    KeyAction.INSTALL: rumor.ClusterKeys.install,
     KeyAction.USE: rumor.ClusterKeys.use,
     KeyAction.REMOVE: rumor.ClusterKeys.remove,
     KeyAction.ROTATE: rumor.ClusterKeys.rotate,
@@ -146,8 +145,10 @@ async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport
     try:
         if request.action is KeyAction.LIST:
             report = await gossip.keys.list()
+        elif request.action is KeyAction.INSTALL:
+            report = await gossip.keys.install(request.key)
         else:
-            report = await CHANGES[request.action](gossip.keys, request.key)
+            report = await CHANGES[request.action](gossip.keys, request.key, force=request.force)
     except rumor.KeysIncomplete as error:
         raise Unavailable(str(error)) from error
     except rumor.ConfigError as error:

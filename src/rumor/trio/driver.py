@@ -95,7 +95,9 @@ class Driver:
             CONFLICT_INTERVALS * config.tuning.conflict_interval,
         )
         self._polls: dict[int, Poll] = {}
-        self._keys = None if keyring is None else ClusterKeys(keyring, self._ask_keys, self.living)
+        self._keys: ClusterKeys | None = None
+        if keyring is not None:
+            self._keys = ClusterKeys(keyring, self._ask_keys, self.living, self._failed)
         self._replies: dict[int, Reply] = {}
         self._members: tuple[int, Mapping[Name, Member]] = (-1, {})
         self._closed = False
@@ -108,6 +110,9 @@ class Driver:
     def living(self) -> list[Name]:
         """Return the names of the alive and suspected members, this one included."""
         return [peer.name for peer in self._swim.members.values() if peer.health in LIVE]
+
+    def _failed(self) -> list[Name]:
+        return [peer.name for peer in self._swim.members.values() if peer.health is Health.DEAD]
 
     # --- the loop ------------------------------------------------------------------------------
 

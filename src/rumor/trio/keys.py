@@ -3,7 +3,8 @@
 Each operation is a query (:mod:`rumor.core.queries`), so it is encrypted with the present key, and
 each member reports its result. A rotation takes three operations, each finished on all members
 before the next begins: *install* the new key, *use* it, and *remove* the old one. Before `use` and
-`remove` the keys of all members are listed: an operation that would lock one out is not sent.
+`remove` the keys of all members are listed: an operation that would lock one out is not sent. Nor
+is it while a member counts as failed, because that one may only be cut off, with the old key.
 
 An answer is the members' keys by their fingerprints, the primary one first, and an error if there
 was one::
@@ -61,7 +62,7 @@ class KeyReport:
     held: Mapping[Name, Held]
     """The present keys of each member that answered."""
     silent: tuple[Name, ...]
-    """Living members that did not answer; their keys are unknown."""
+    """Members that did not answer; their keys are unknown."""
 
     @property
     def failed(self) -> Mapping[Name, str]:
@@ -100,6 +101,7 @@ class ClusterKeys:
     _ask: Callable[[bytes, Sequence[Name]], AbstractAsyncContextManager[Poll]]
     """Sends an operation to these members, or to all if there are no names."""
     _living: Callable[[], list[Name]]
+    _failed: Callable[[], list[Name]]
     _last: EventKey | None = field(default=None, init=False)
     """The latest operation that was carried out; older ones that arrive late are refused."""
 
@@ -114,13 +116,14 @@ class ClusterKeys:
         """
         return _checked("install", await self._order(INSTALL, _sound(key)), "no member uses it yet")
 
-    async def use(self, key: bytes) -> KeyReport:
+    async def use(self, key: bytes, *, force: bool = False) -> KeyReport:
         """Let all members encrypt with this key, if all hold it.
 
-        Raises :class:`~rumor.errors.KeysIncomplete` if they do not, or if it failed at some.
+        Raises :class:`~rumor.errors.KeysIncomplete` if they do not, if it failed at some, or while
+        a member counts as failed, unless `force` accepts that it stays outside.
         """
         wanted = Keyring.fingerprint(_sound(key))
-        held = _checked("use", await self.list(), "nothing was changed")
+        held = await self._list_before("use", force=force)
         lacking = [name for name, each in held.held.items() if wanted not in each.fingerprints]
         if lacking:
             raise KeysIncomplete(
@@ -130,23 +133,24 @@ class ClusterKeys:
             )
         return _checked("use", await self._order(USE, key), "all of them read both keys")
 
-    async def remove(self, key: bytes) -> KeyReport:
+    async def remove(self, key: bytes, *, force: bool = False) -> KeyReport:
         """Remove a key from all members, unless a member encrypts with it.
 
-        Raises :class:`~rumor.errors.KeysIncomplete` if one does, or if it failed at some.
+        Raises :class:`~rumor.errors.KeysIncomplete` if one does, if it failed at some, or while a
+        member counts as failed, unless `force` accepts that it stays outside.
         """
-        return await self._remove(Keyring.fingerprint(_sound(key)))
+        return await self._remove(Keyring.fingerprint(_sound(key)), force=force)
 
-    async def rotate(self, key: bytes) -> KeyReport:
+    async def rotate(self, key: bytes, *, force: bool = False) -> KeyReport:
         """Install a new key everywhere, use it everywhere, remove all others everywhere.
 
         Raises :class:`~rumor.errors.KeysIncomplete` as soon as a step is not finished everywhere;
-        the cluster keeps working, and the call may be repeated.
+        the cluster keeps working, and the call may be repeated. For `force` see :meth:`use`.
         """
         await self.install(key)
-        report = await self.use(key)
+        report = await self.use(key, force=force)
         for other in sorted(report.keys.keys() - {Keyring.fingerprint(key)}):
-            report = await self._remove(other)
+            report = await self._remove(other, force=force)
         return report
 
     def execute(self, query: Query) -> bytes:
@@ -180,9 +184,9 @@ class ClusterKeys:
             case _:
                 raise ConfigError(f"unknown order {order!r}; nothing was changed")
 
-    async def _remove(self, wanted: str) -> KeyReport:
+    async def _remove(self, wanted: str, *, force: bool) -> KeyReport:
         """Let all members remove a key that we may not hold ourselves, by its fingerprint."""
-        held = _checked("remove", await self.list(), "nothing was changed")
+        held = await self._list_before("remove", force=force)
         using = [name for name, each in held.held.items() if each.fingerprints[0] == wanted]
         if using:
             raise KeysIncomplete(
@@ -192,6 +196,18 @@ class ClusterKeys:
             )
         report = await self._order(REMOVE, bytes.fromhex(wanted))
         return _checked("remove", report, "no member uses it any more")
+
+    async def _list_before(self, step: str, *, force: bool) -> KeyReport:
+        """Return the keys of all members, or refuse the step if those of one are unknown."""
+        held = _checked(step, await self.list(), "nothing was changed")
+        if not force and (failed := tuple(self._failed())):
+            raise KeysIncomplete(
+                f"{step}: {', '.join(failed)} failed, and might be cut off for good if still "
+                "running; nothing was changed. Repeat the call when they have returned or were "
+                "dismissed, or with `force`",
+                KeyReport(held.held, failed),
+            )
+        return held
 
     async def _order(self, order: bytes, key: bytes = b"") -> KeyReport:
         """Send an operation to all members, and again to those that do not answer."""

@@ -231,7 +231,7 @@ def never_sends() -> Callable[..., trio.abc.AsyncResource]:
 def test_an_older_operation_that_arrives_late_is_refused() -> None:
     """Otherwise a member that missed `use` could fall back to the old key, after the others."""
     ring = Keyring(OLD, NEW)
-    keys = ClusterKeys(ring, lambda *_: never_sends(), list)  # type: ignore[arg-type]
+    keys = ClusterKeys(ring, lambda *_: never_sends(), list, list)  # type: ignore[arg-type]
     executed = parse_answer(keys.execute(order(5, b"u" + NEW)))
     late = parse_answer(keys.execute(order(4, b"u" + OLD)))
 
@@ -247,7 +247,7 @@ def test_an_older_operation_that_arrives_late_is_refused() -> None:
 def test_an_invalid_operation_changes_nothing(payload: bytes) -> None:
     """The answer has the reason, truncated to fit."""
     ring = Keyring(OLD)
-    keys = ClusterKeys(ring, lambda *_: never_sends(), list)  # type: ignore[arg-type]
+    keys = ClusterKeys(ring, lambda *_: never_sends(), list, list)  # type: ignore[arg-type]
     answer = keys.execute(order(1, payload))
 
     assert parse_answer(answer).error
@@ -260,3 +260,24 @@ def test_an_answer_that_cannot_be_read_is_a_protocol_error(payload: bytes) -> No
     """It never raises IndexError."""
     with pytest.raises(ProtocolError):
         parse_answer(payload)
+
+
+@pytest.mark.parametrize("way", ["return", "dismiss", "force"])
+async def test_a_rotation_waits_for_a_failed_member(autojump_clock: Clock, way: str) -> None:
+    """It may only be cut off, and could never return with the old key."""
+    network, rings = MemoryNetwork(), [Keyring(OLD) for _ in range(3)]
+    async with cluster(rings, network.open_port) as agents:
+        network.cut([agents[2].address])
+        await trio.sleep(30)
+        with pytest.raises(KeysIncomplete, match=r"use: n2 failed.*nothing was changed"):
+            await agents[0].keys.rotate(NEW)
+        with pytest.raises(KeysIncomplete, match="remove: n2 failed"):
+            await agents[0].keys.remove(NEW)
+        if way == "return":
+            network.heal()
+            await trio.sleep(15)
+        elif way == "dismiss":
+            await agents[0].dismiss("n2")
+        await agents[0].keys.rotate(NEW, force=way == "force")
+
+        assert [ring.keys for ring in rings] == [(NEW,), (NEW,), (NEW if way == "return" else OLD,)]
