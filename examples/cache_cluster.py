@@ -20,7 +20,18 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from hashlib import blake2b
 
-from rumor import Config, EventsLost, Failed, Health, Joined, Left, Overloaded, Restarted, UserEvent
+from rumor import (
+    Config,
+    EventsLost,
+    Failed,
+    Health,
+    Joined,
+    Left,
+    Overloaded,
+    Reaped,
+    Restarted,
+    UserEvent,
+)
 from rumor.aio import Agent, Subscription, open_agent
 from rumor.testing import MemoryNetwork
 
@@ -44,6 +55,7 @@ class Cache:
         self.members = {agent.name}
         self.values: dict[str, str] = {}
         self._ring: list[tuple[bytes, str]] = []
+        self._seen: set[str] = set()
         self._invalidations = 0
         self._build_ring()
 
@@ -78,9 +90,12 @@ class Cache:
             match event:
                 case UserEvent(name="invalidate", payload=key):
                     self._invalidate(key.decode())
-                case Joined():
+                case Joined(member) if member.name not in self._seen:
+                    self._seen.add(member.name)
                     await self._read_members()
-                case EventsLost() | Failed() | Left() | Restarted():
+                case Reaped(member):
+                    self._seen.discard(member.name)
+                case EventsLost() | Failed() | Left() | Restarted() | Joined():
                     # A process that has ended may have written without telling any other member.
                     self._invalidate(*self.values)
                     await self._read_members()

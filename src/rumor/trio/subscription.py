@@ -41,6 +41,8 @@ class Subscription:
         self._events: deque[AgentEvent] = deque(first)
         self._events_max = len(self._events) + events_max
         self._lost = 0
+        self._has_reported_loss = False
+        """True once the subscriber has read an :class:`~rumor.EventsLost`."""
         self._closed = False
         self._changed = trio.Event()
 
@@ -63,6 +65,11 @@ class Subscription:
     async def __anext__(self) -> AgentEvent:
         """Wait for the next event."""
         await trio.lowlevel.checkpoint()
+        event = await self._next()
+        self._has_reported_loss |= isinstance(event, EventsLost)
+        return event
+
+    async def _next(self) -> AgentEvent:
         while True:
             if self._events:
                 return self._events.popleft()
@@ -84,7 +91,8 @@ class Publisher:
     conflict_time: float
     """Seconds after which a conflict ends unless it is reported again."""
     lost: int = 0
-    """The number of user events that the agent has missed, of which later subscribers are told."""
+    """The number of user events that the agent has missed. Later subscribers are told, until one
+    that has read of a loss ends: a program may answer a loss with a new subscription."""
     _subscriptions: dict[Subscription, bool] = field(factory=dict)
     """True for those that receive changes of records."""
     _conflicts: dict[Name, tuple[float, Conflicted[Member]]] = field(factory=dict)
@@ -108,6 +116,8 @@ class Publisher:
             yield subscription
         finally:
             del self._subscriptions[subscription]
+            if subscription._has_reported_loss:  # noqa: SLF001  # not for users
+                self.lost = 0
 
     def notify(self, notification: Notification) -> None:
         """Log a notification and pass it on."""

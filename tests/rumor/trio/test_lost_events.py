@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import trio
 
-from rumor import Config, Failed, Left, Overloaded, UserEvent
+from rumor import Config, EventsLost, Failed, Left, Overloaded, UserEvent
 from rumor.core import ledger
 from tests.rumor.trio.watched import Watched, open_cluster
 
@@ -205,3 +205,24 @@ async def test_a_subscription_has_room_for_all_events_of_an_exchange(autojump_cl
         await trio.sleep(0.01)
 
         assert (1_100, 0) == bob.account
+
+
+async def test_a_program_that_subscribes_again_after_a_loss_is_not_told_again(autojump_clock):
+    """Else it would do so for ever. A subscription that has not read the loss does not count."""
+    async with open_cluster() as cluster:
+        ann, bob = await cluster.boot(2, config=SMALL)
+        cluster.network.cut([bob.agent.address])
+        await send(ann, 20)
+        cluster.network.heal()
+        await trio.sleep(15)
+        async with bob.agent.subscribe() as events:
+            await anext(events)
+
+        losses = []
+        for _ in range(3):
+            with trio.move_on_after(1):
+                async with bob.agent.subscribe() as events:
+                    async for event in events:
+                        losses += [event.count] if isinstance(event, EventsLost) else []
+
+        assert losses == [4]
