@@ -89,7 +89,7 @@ ITEMS = (
     gossip.Alive("a", ADDRESS, 1, b"meta", 9),
     gossip.Suspect("c", 2, "a"),
     gossip.Dead("d", 3, "a"),
-    gossip.Leave("e", 4),
+    gossip.Leave("e", 4, ("10.0.0.5", 7946)),
     EVENT,
     gossip.Query(6, "a", 1, 3, "load", b"?", ADDRESS, 500, True, 2, ("b",), (("role", "db"),)),
     gossip.IHave(5, "a", 1, 2),

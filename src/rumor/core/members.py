@@ -59,7 +59,7 @@ def update_of(peer: Peer) -> Update:
         case Health.DEAD:
             return Dead(peer.name, peer.incarnation, peer.accuser or peer.name)
         case Health.LEFT:
-            return Leave(peer.name, peer.incarnation)
+            return Leave(peer.name, peer.incarnation, peer.address)
         case _:
             assert_never(peer.health)
 

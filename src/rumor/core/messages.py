@@ -233,6 +233,8 @@ class Leave:
 
     name: Name
     incarnation: Incarnation
+    address: Address | None = None
+    """The address of the process that left, since two may use one name; ``None`` for any."""
 
 
 Update: TypeAlias = Alive | Suspect | Dead | Leave

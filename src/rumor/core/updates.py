@@ -45,6 +45,9 @@ from rumor.core.messages import (
 from rumor.core.state import LEAP_MAX, Due, Fault, State
 from rumor.core.suspicion import Suspicion, suspicion_time
 
+DETECTION_PERIODS = 60
+"""Protocol periods for which a member may have been cut off before it was declared dead."""
+
 
 def on_update(state: State, update: Update) -> None:
     """Apply an update from a datagram."""
@@ -62,10 +65,8 @@ def on_update(state: State, update: Update) -> None:
             _on_alive(state, update)
         case Dead():
             _on_dead(state, update)
-        case Leave(_, incarnation):
-            if held is not None and supersedes(incarnation, Health.LEFT, held=held):
-                left = evolve(held, incarnation=incarnation, health=Health.LEFT, accuser=None)
-                replace_record(state, left)
+        case Leave():
+            _on_leave(state, update)
         case _:
             assert_never(update)
 
@@ -105,6 +106,8 @@ def replace_record(state: State, peer: Peer, *, spread: bool = True) -> None:
             state.awareness.note_alive(name)
         state.awareness.silent.pop(name, None)
     if peer.health in LIVE:
+        if held is not None and held.health is Health.DEAD and held.run_id == peer.run_id:
+            _repeat_leaves(state, name)
         state.schedule.cancel((Due.REAP, name))
         state.corrected.pop(name, None)
     elif name != state.me:
@@ -123,6 +126,19 @@ def replace_record(state: State, peer: Peer, *, spread: bool = True) -> None:
             state.withheld[name] = None
     _notify(state, held, peer)
     records.on_member(state, held, peer)
+
+
+def _repeat_leaves(state: State, returned: Name) -> None:
+    """Spread again who has left while a member was cut off.
+
+    It takes these members for failed, and exchanges cover only the living.
+    """
+    detection = DETECTION_PERIODS * state.config.probe_interval
+    since = state.schedule.due((Due.REAP, returned)) - detection
+    for peer in state.members:
+        is_recent = peer.health is Health.LEFT and state.schedule.due((Due.REAP, peer.name)) > since
+        if is_recent and peer.name not in state.backlog:
+            state.backlog.put(peer.name, state.encode(update_of(peer)), Priority.JOIN)
 
 
 def _reconnect_soon(state: State) -> None:
@@ -235,6 +251,16 @@ def _on_dead(state: State, dead: Dead) -> None:
         return
     _on_suspect(state, Suspect(name, incarnation, accuser))
     state.shorten_suspicion(name)
+
+
+def _on_leave(state: State, leave: Leave) -> None:
+    held = state.members.get(leave.name)
+    if held is None or not supersedes(leave.incarnation, Health.LEFT, held=held):
+        return
+    if held.health in LIVE and leave.address not in (None, held.address):
+        return  # a rival has left, and the owner keeps the name
+    left = evolve(held, incarnation=leave.incarnation, health=Health.LEFT, accuser=None)
+    replace_record(state, left)
 
 
 def _open_suspicion(state: State, suspect: Suspect) -> None:

@@ -164,6 +164,10 @@ def check_address(value: Any) -> Address:
     return host, port
 
 
+def _any_address(value: Any) -> Address | None:
+    return None if value is None else check_address(value)
+
+
 def each(check: Callable[[Any], T]) -> Callable[[Any], tuple[T, ...]]:
     """Return a check for lists of any length, given the check for their items."""
 
@@ -376,7 +380,7 @@ GOSSIP_ITEMS: Final[Table] = {
     0: (Alive, (check_name, check_address, check_natural, _meta, check_natural)),
     1: (Suspect, (check_name, check_natural, check_name)),
     2: (Dead, (check_name, check_natural, check_name)),
-    3: (Leave, (check_name, check_natural)),
+    3: (Leave, (check_name, check_natural, _any_address)),
     4: (UserEvent, _EVENT),
     5: (Query, _QUERY),
     6: (IHave, (check_natural, check_name, check_natural, check_natural)),

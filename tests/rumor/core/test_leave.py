@@ -34,7 +34,7 @@ def test_a_leave_completes_after_enough_acks() -> None:
     sends = leave_pings(effects)
     settled: list[Completed] = []
     for send in sends:
-        assert (send.to, Leave("me", 0)) in gossip_in(effects)
+        assert (send.to, Leave("me", 0, address_of("me"))) in gossip_in(effects)
         assert settled == []
         assert isinstance(send.message, Ping)
         settled = only(
@@ -98,7 +98,7 @@ def test_a_newer_accusation_is_answered_with_a_newer_leave() -> None:
     bench.step(LeaveRequested(1))
     effects = bench.hear(Dead("me", 7, "a"))
 
-    assert Leave("me", 8) in [update for _, update in gossip_in(effects)]
+    assert Leave("me", 8, address_of("me")) in [update for _, update in gossip_in(effects)]
     assert bench.swim.statistics().refutations == 0
 
 
@@ -115,7 +115,7 @@ def test_a_member_that_has_left_sends_no_probes_or_requests() -> None:
     assert [s.message for s in only(Send, answer) if s.message != Gossip()] == [
         Ack(8, "me", ORIGIN)
     ]
-    assert (address_of("a"), Leave("me", 0)) in gossip_in(answer)
+    assert (address_of("a"), Leave("me", 0, address_of("me"))) in gossip_in(answer)
 
 
 def test_a_member_that_left_is_never_reported_as_failed() -> None:
@@ -136,7 +136,7 @@ def test_force_leave_of_a_dead_member_spreads_to_all() -> None:
 
     assert (only(Completed, effects), bench.peer("x").health) == ([Completed(1, 1)], Health.LEFT)
     assert [type(n) for n in notifications(effects)] == [Left]
-    assert (address_of("a"), Leave("x", 0)) in gossip_in([*effects, *sent])
+    assert (address_of("a"), Leave("x", 0, address_of("x"))) in gossip_in([*effects, *sent])
     assert bench.step(ForceLeaveRequested(2, "x")) == [Completed(2, 1)]
 
 

@@ -49,7 +49,7 @@ def test_precedence_is_the_table_of_the_paper(
         (A, Alive("x", ("10.0.0.1", 1), 5, b"m")),
         (S, Suspect("x", 5, "y")),
         (D, Dead("x", 5, "y")),
-        (L, Leave("x", 5)),
+        (L, Leave("x", 5, ("10.0.0.1", 1))),
     ],
 )
 def test_a_record_can_be_sent_as_an_update(health: Health, update: Update) -> None:

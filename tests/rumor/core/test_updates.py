@@ -241,7 +241,7 @@ def test_a_restarted_member_learns_the_incarnation_to_beat() -> None:
     assert restarted.peer("me").incarnation == 101
 
 
-@pytest.mark.parametrize("newer", [alive("x", 1), Leave("x", 0)])
+@pytest.mark.parametrize("newer", [alive("x", 1), Leave("x", 0, address_of("x"))])
 def test_an_accuser_gets_the_update_that_it_missed(newer: Update) -> None:
     """An old accusation is answered with the refutation or leave, once in a period."""
     bench = Bench("y", config=QUIET)

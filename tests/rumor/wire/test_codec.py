@@ -95,7 +95,7 @@ updates: st.SearchStrategy[Update] = st.one_of(
     st.builds(Alive, names, addresses, naturals, metas, naturals),
     st.builds(Suspect, names, naturals, names),
     st.builds(Dead, names, naturals, names),
-    st.builds(Leave, names, naturals),
+    st.builds(Leave, names, naturals, st.none() | addresses),
 )
 event_names = names.filter(lambda name: len(name.encode()) <= EVENT_NAME_BYTES_MAX)
 user_events = st.builds(

@@ -1,0 +1,40 @@
+"""All members agree on who has left."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from rumor import Health, Left, open_agent
+from tests.rumor.trio.watched import open_cluster
+
+
+async def test_a_second_process_with_the_same_name_leaves_only_for_itself(autojump_clock):
+    """It was started by mistake, and is stopped in an orderly way."""
+    async with open_cluster() as cluster:
+        ann, bob, _ = await cluster.boot(3)
+        async with open_agent(
+            "m2", cluster="c", seeds=[ann.agent.address], open_port=cluster.network.open_port
+        ) as rival:
+            await trio.sleep(5)
+            await rival.leave()
+        await trio.sleep(5)
+
+        assert ann.only(Left) == bob.only(Left) == []
+
+
+@pytest.mark.parametrize("pause", [0, 40], ids=["before the failures", "after them"])
+async def test_a_leave_during_a_partition_becomes_known_on_the_other_side(autojump_clock, pause):
+    """That side has declared the member failed."""
+    async with open_cluster() as cluster:
+        *others, last = await cluster.boot(4)
+        cluster.network.cut([others[2].agent.address, last.agent.address])
+        await trio.sleep(pause)
+        await last.agent.leave()
+        await cluster.kill(last)
+        await trio.sleep(40)
+        assert others[0].agent.members["m3"].health is Health.DEAD
+        cluster.network.heal()
+        await trio.sleep(20)
+
+        assert [one.agent.members["m3"].health for one in others] == [Health.LEFT] * 3
