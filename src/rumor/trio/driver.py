@@ -126,7 +126,7 @@ class Driver:
             await self._port.wait_readable()
             self._step()
 
-    def forget_losses(self) -> None:
+    def _forget_losses(self) -> None:
         """Tell no later subscription of the user events that were lost until now."""
         self._publisher.lost = 0
 

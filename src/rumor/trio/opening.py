@@ -117,7 +117,8 @@ async def open_agent(
             if seeds:
                 await _join(agent, seeds)
             if file is None or not file.existed:
-                agent.forget_losses()  # a new member has not missed what was sent before its start
+                # A new member has not missed what was sent before its start.
+                agent._forget_losses()  # noqa: SLF001  # not for users
             yield agent
 
 
