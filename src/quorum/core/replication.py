@@ -180,7 +180,10 @@ def advance_commit(state: State) -> None:
     index = reached(state.log.members, matches, 0)
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
-        delay = 0.0 if state.commit < state.last_forwarded else state.config.commit_delay
+        delay = state.config.commit_delay
+        if state.commit < state.last_forwarded:  # a caller at a follower waits for it
+            delay = 0.0
+            state.thrift.serve_all(state)
         state.commit = index
         state.commit_notice = min(state.commit_notice, state.now + delay)
 

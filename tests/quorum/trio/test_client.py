@@ -265,6 +265,8 @@ async def test_a_client_stays_with_its_cluster(servers):
     async with quorum.connect([servers.at["a"], servers.at["b"]], timeout=2.5) as client:
         await client.do(App.add, 1)
         servers.scopes["a"].cancel()
+        while client._calls.channel._line:  # noqa: ASYNC110 - a request to it would be in doubt
+            await trio.sleep(0.01)
         with pytest.raises(quorum.Unavailable, match="not a member of the cluster with ID"):
             await client.do(App.add, 1)
 
