@@ -142,7 +142,7 @@ def test_events_do_not_starve_member_updates() -> None:
     assert any(news in send.gossip for send in sends)
 
 
-@pytest.mark.parametrize("word", [Leave("a", 0), alive("a", 5), Dead("x", 1, "z")])
+@pytest.mark.parametrize("word", [Leave("a", 0, address_of("a")), alive("a", 5), Dead("x", 1, "z")])
 def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -> None:
     """A backlog of events that is full all the time takes one datagram of four, no more.
 

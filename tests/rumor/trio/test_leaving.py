@@ -27,14 +27,14 @@ async def test_a_second_process_with_the_same_name_leaves_only_for_itself(autoju
 async def test_a_leave_during_a_partition_becomes_known_on_the_other_side(autojump_clock, pause):
     """That side has declared the member failed."""
     async with open_cluster() as cluster:
-        *others, last = await cluster.boot(4)
-        cluster.network.cut([others[2].agent.address, last.agent.address])
+        *others, last = await cluster.boot(5)
+        cluster.network.cut([one.agent.address for one in others[:2]])
         await trio.sleep(pause)
         await last.agent.leave()
         await cluster.kill(last)
         await trio.sleep(40)
-        assert others[0].agent.members["m3"].health is Health.DEAD
+        assert others[0].agent.members["m4"].health is Health.DEAD
         cluster.network.heal()
         await trio.sleep(20)
 
-        assert [one.agent.members["m3"].health for one in others] == [Health.LEFT] * 3
+        assert [one.agent.members["m4"].health for one in others] == [Health.LEFT] * 4
