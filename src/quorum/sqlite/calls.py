@@ -25,7 +25,7 @@ from quorum.core.messages import Index
 from quorum.errors import ConfigError, MachineFailed, MachineTooOld, QuorumError, Unavailable
 from quorum.log import log_event
 from quorum.machine.session_requests import HEADER_BYTES, MAGIC, Request, parse
-from quorum.machine.state_machine import Failed, WithoutResult
+from quorum.machine.state_machine import Failed
 from quorum.objects.commands import Command, Path
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated
@@ -86,9 +86,10 @@ class Calls(Replicated[Any]):
         """The index of the last call, and its Unix time in milliseconds."""
         self.is_alone = False
         """True while an entry has a transaction and a new connection for itself."""
-        self._rolled_back: dict[int, bytes | Failed | WithoutResult] = {}
-        """The failures, by position, of the calls that have ended the transaction of their entry.
-        That has undone the calls before them, so the entry is repeated without them."""
+        self._rolled_back: tuple[int, Any] | None = None
+        """The position and failure of a call that has ended the transaction of its entry. That has
+        undone the calls before it, so they are repeated. Those after it are left out, and their
+        callers send them again: else each further rollback would repeat the whole entry."""
 
     def _fields_of(self, state: object) -> object:
         kind: Any = type(state)
@@ -114,20 +115,18 @@ class Calls(Replicated[Any]):
 
     def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
         result = super()._apply_entry(payload, index, stamp)
-        self._rolled_back.clear()
+        self._rolled_back = None
         return result
 
-    def _apply(
-        self, payload: bytes, index: Index, stamp: int, position: int
-    ) -> bytes | Failed | WithoutResult:
+    def _apply(self, payload: bytes, index: Index, stamp: int, position: int) -> Any:
+        if self._rolled_back and position >= self._rolled_back[0]:
+            return self._rolled_back[1] if position == self._rolled_back[0] else None
         time, call = _split(payload)
         self.time, self.index = max(self.time, time), index
         if _is_own(call):
             return super()._apply(call, index, stamp, position)
         self._check_build(f"entry {index}")
         self.builds = self.builds.used()
-        if position in self._rolled_back:
-            return self._rolled_back[position]
         writer = self.files.writer
         self.files.begin()
         writer.begin_command(f"entry {index} {stamp} {position}", self.time, alone=self.is_alone)
@@ -143,7 +142,7 @@ class Calls(Replicated[Any]):
         if problem and not isinstance(result, Failed):
             result = Failed(f"NotSupportedError: {problem}")
         if position and not writer.in_transaction:
-            self._rolled_back[position] = result
+            self._rolled_back = position, result
             raise MustBeAlone
         return result
 

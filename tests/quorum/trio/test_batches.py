@@ -374,13 +374,25 @@ def test_the_calls_of_a_database_get_different_random_numbers():
 
 
 def test_a_rollback_in_a_batch_undoes_only_its_own_call():
-    """SQLite ends the whole transaction, so the calls before it are repeated."""
+    """SQLite ends the whole transaction, so earlier calls are repeated, and later ones left out."""
     machine, undone = start(), run(ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)")
     batch = join_calls([undone, run(ADD("a")), undone, undone, run(ADD("b")), undone])
     results, last = apply(machine, 1, batch, join_calls([run(ADD("c")), run(ADD("d"))]))
-    assert [isinstance(it, Failed) for it in results] == [True, False, True, True, False, True]
+    assert [type(it) for it in results] == [Failed, bytes, Failed, *[type(None)] * 3]
     assert not any(isinstance(it, Failed) for it in last)
-    assert names(machine) == ["a", "b", "c", "d"]
+    assert names(machine) == ["a", "c", "d"]
+
+
+async def test_each_call_of_a_database_has_its_own_outcome(autojump_clock):
+    undone = ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)"
+    refused = ADD("lost"), "PRAGMA cache_size = 1"
+    async with open_cluster(Shop) as cluster:
+        shop = cluster.replicas["n1"]
+        await shop.do(Shop.add, "a")
+        calls = [(shop.do, Shop.run, list(each)) for each in ([ADD("a")], undone, refused) * 4]
+        kinds = [type(each).__name__ for each in await together(*calls)]
+        assert kinds == ["list", "IntegrityError", "NotSupportedError"] * 4
+        assert [each.names() for each in await cluster.settle()] == [["a"] * 5] * 3
 
 
 async def test_a_paused_database_is_resumed_beside_waiting_calls(autojump_clock):
