@@ -20,7 +20,12 @@ ROWID_RESERVED: Final = f"the row ID {ROWID_MAX} is reserved: use a smaller one"
 _GAP: Final = r"(?:\s|--[^\n]*\n|/\*.*?\*/)+"
 _DEFERRED: Final = re.compile(rf"(?is)(?<!not )\bdeferrable{_GAP}initially{_GAP}deferred\b")
 
-_TRIGGERS: Final = "SELECT lower(name), lower(tbl_name) FROM sqlite_schema WHERE type = 'trigger'"
+_FORGETTABLE: Final = """
+    SELECT type, lower(name), lower(tbl_name) FROM sqlite_schema s WHERE type = 'trigger'
+        OR type = 'index' AND EXISTS (SELECT 1 FROM pragma_index_xinfo(s.name) WHERE cid = -2)
+"""
+"""Selects the triggers, and the indexes with an expression. Alembic's rebuild forgets both."""
+
 _DANGLING: Final = """
     SELECT lower(t.name), lower(k."table") FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
     WHERE t.type = 'table' AND lower(k."table") NOT IN (SELECT lower(name) FROM sqlite_schema)
@@ -56,6 +61,16 @@ def schema_problem(definitions: list[str], asked_for_now: set[str]) -> str:
     return ""
 
 
+def has_autoincrement(sql: str) -> bool:
+    """Return whether the table with this definition never uses an ID twice."""
+    return re.search(r"(?i)\bautoincrement\b", without_texts(sql)) is not None
+
+
+def without_texts(sql: str) -> str:
+    """Return SQL without its strings and comments. Quoted names remain."""
+    return re.sub(r"""(?s)("[^"]*")|'[^']*'|--[^\n]*|/\*.*?\*/""", lambda it: it[1] or " ", sql)
+
+
 def check_foreign_keys(violations: list[Any]) -> None:
     """Raise `IntegrityError` if `PRAGMA foreign_key_check` has returned a row."""
     for table, rowid, parent, _ in violations:
@@ -66,21 +81,34 @@ def check_foreign_keys(violations: list[Any]) -> None:
 
 
 class Dependents:
-    """The triggers and references that the rebuilding of a table can lose without an error."""
+    """What the rebuilding of a table can lose without an error."""
 
-    def __init__(self, run: Callable[[str], list[Any]]) -> None:
-        """Note those that exist before a migration."""
+    def __init__(self, run: Callable[..., list[Any]]) -> None:
+        """Note what exists before a migration."""
         self._run = run
-        self._triggers, self._dangling = set(run(_TRIGGERS)), set(run(_DANGLING))
+        self._forgettable, self._dangling = set(run(_FORGETTABLE)), set(run(_DANGLING))
+        has_counters = run("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")
+        self._counters = run("SELECT name, seq FROM sqlite_sequence") if has_counters else []
 
-    def problem(self, dropped_triggers: set[str]) -> str:
-        """Return what the migration has lost, apart from the triggers that it meant to drop."""
+    def keep_counters(self, removed: set[str]) -> None:
+        """Let `AUTOINCREMENT` go on where it was, in the tables that have replaced these."""
+        run = self._run
+        for old, counter in self._counters:
+            found = run("SELECT name, sql FROM sqlite_schema WHERE name = ? COLLATE NOCASE", old)
+            for name, sql in found if old.lower() in removed else ():
+                if has_autoincrement(sql):
+                    run("DELETE FROM sqlite_sequence WHERE name = ? AND seq < ?", name, counter)
+                    if not run("SELECT 1 FROM sqlite_sequence WHERE name = ?", name):
+                        run("INSERT INTO sqlite_sequence VALUES (?, ?)", name, counter)
+
+    def problem(self, removed: set[str]) -> str:
+        """Return what the migration has lost, apart from what it has removed by name."""
         names = {name for (name,) in self._run("SELECT lower(name) FROM sqlite_schema")}
-        for trigger, table in sorted(self._triggers):
-            if table in names and trigger not in names and trigger.lower() not in dropped_triggers:
+        for kind, name, table in sorted(self._forgettable):
+            if table in names and name not in names and name.lower() not in removed:
                 return (
-                    f"the trigger {trigger} was lost when {table} was rebuilt: create it again, or "
-                    f"write DROP TRIGGER first"
+                    f"the {kind} {name} was lost when {table} was rebuilt: create it again, or "
+                    f"write DROP {kind.upper()} first"
                 )
         for child, parent in sorted(set(self._run(_DANGLING)) - self._dangling):
             return (

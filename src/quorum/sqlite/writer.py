@@ -66,6 +66,10 @@ _TABLE_IS_SECOND: Final = frozenset(
     {sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_CREATE_TRIGGER}
     | {sqlite3.SQLITE_SAVEPOINT}
 )
+_REMOVES: Final = frozenset(
+    {sqlite3.SQLITE_DROP_TABLE, sqlite3.SQLITE_DROP_INDEX, sqlite3.SQLITE_DROP_TRIGGER}
+    | {sqlite3.SQLITE_ALTER_TABLE}
+)
 _CHANGES_ROWS: Final = frozenset({sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 _MAY_NAME_TEMP: Final = _CHANGES_ROWS | {sqlite3.SQLITE_READ, sqlite3.SQLITE_ALTER_TABLE}
 """`ALTER TABLE` reads and updates the temporary schema, and passes a column in its place."""
@@ -116,8 +120,8 @@ class Writer(Connection):
         """The version of the schema, and its `last_rowid_query`."""
         self._dropped: set[str] = set()
         """The tables that the statement under way drops."""
-        self._dropped_triggers: set[str] = set()
-        """The triggers that the migration under way has dropped by their names."""
+        self._removed: set[str] = set()
+        """The tables, indexes and triggers that a migration has dropped or altered by name."""
         self._has_analyzed = False
         self._running: Any = None
         self._steps_max: float = STEPS_MAX
@@ -182,7 +186,7 @@ class Writer(Connection):
         """Run a migration in the open transaction, which must be rolled back if this raises."""
         dependents = Dependents(self.run)
         self._begin(seed, time, steps_max, alone=True)
-        self._in_migration, self._dropped_triggers = True, set()
+        self._in_migration, self._removed = True, set()
         try:
             yield
         finally:
@@ -190,8 +194,9 @@ class Writer(Connection):
             problem = self.end_command(keep=True)
             self.run("PRAGMA legacy_alter_table = OFF")
             sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
-        if problem := problem or dependents.problem(self._dropped_triggers):
+        if problem := problem or dependents.problem(self._removed):
             raise sqlite3.NotSupportedError(problem)
+        dependents.keep_counters(self._removed)
         if self.run("SELECT 1 FROM temp.sqlite_schema"):
             raise sqlite3.NotSupportedError("a migration must drop its temporary tables")
         check_foreign_keys(self.run("SELECT * FROM pragma_foreign_key_check LIMIT 1"))
@@ -352,14 +357,14 @@ class Writer(Connection):
         """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
         if action == sqlite3.SQLITE_ANALYZE or table.startswith("sqlite_stat"):
             self._has_analyzed = True
+        if action in _REMOVES and self._in_migration and not self._dropped:
+            self._removed.add(table)
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
             self._changes_tables = True
             self._rowid_query = (-1, "")  # after a rollback the same version may come again
         elif action == sqlite3.SQLITE_DROP_TABLE:
             self._rowid_query = (-1, "")
             self._dropped.add(table)
-        elif action == sqlite3.SQLITE_DROP_TRIGGER and not self._dropped:
-            self._dropped_triggers.add(table)
         elif action in _CHANGES_ROWS and self._dropped and not table.startswith("sqlite_"):
             refusal = f"this DROP TABLE would change the rows of {table}: use a `@migration`"
             return "" if table in self._dropped else refusal

@@ -124,6 +124,42 @@ def test_a_rebuilt_table_loses_no_trigger_unnoticed(script):
     switch_version(careful, 1, 2, 2)
 
 
+def test_a_rebuilt_table_loses_no_index_with_an_expression_unnoticed():
+    """Alembic forgets these too, and a unique one is a rule for the data."""
+    forgetful = start(kind=release(REBUILD))
+    careful = start(kind=release(f"DROP INDEX folded; {REBUILD}"))
+    for machine in (forgetful, careful):
+        apply(machine, 1, run("CREATE UNIQUE INDEX folded ON items (lower(name))"))
+    with pytest.raises(sqlite3.NotSupportedError, match="index folded was lost"):
+        forgetful.rehearsal(2)()
+    careful.rehearsal(2)()
+
+
+COUNTED = "CREATE TABLE {} (id INTEGER PRIMARY KEY AUTOINCREMENT)".format
+COPY = "INSERT INTO {} SELECT * FROM {}".format
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        (f"{COUNTED('n')}; {COPY('n', 't')}; DROP TABLE t; ALTER TABLE n RENAME TO t", 10),
+        (f"ALTER TABLE t RENAME TO old; {COUNTED('t')}; {COPY('t', 'old')}; DROP TABLE old", 10),
+        (f"DROP TABLE t; {COUNTED('T')}", 10),
+        (f"DROP TABLE t; {COUNTED('t')}; INSERT INTO t VALUES (20); DELETE FROM t", 21),
+        ("DELETE FROM sqlite_sequence", 2),
+    ],
+)
+def test_a_rebuilt_table_does_not_use_the_ids_of_deleted_rows_again(script, expected):
+    """A migration can still reset the counter on purpose."""
+    machine = start(kind=release(script))
+    rows = "INSERT INTO t VALUES (1), (9)", "DELETE FROM t WHERE id = 9"
+    apply(machine, 1, run(COUNTED("t"), *rows))
+    machine.rehearsal(2)()
+    switch_version(machine, 1, 2, 2)
+    apply(machine, 3, run("INSERT INTO t DEFAULT VALUES"))
+    assert [[expected]] == select(machine, "SELECT max(id) FROM t")
+
+
 def test_a_statement_that_a_migration_leaves_open_does_not_prevent_the_commit():
     """The rehearsal would not notice that, because it never commits."""
     kept = []
