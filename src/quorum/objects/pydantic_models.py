@@ -153,6 +153,12 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
         values = {name: hooks[name].typed(each) for name, each in plain.items() if name != GIVEN}
         values |= values.pop(_EXTRA, {})
         given = required | (values.keys() & plain.get(GIVEN, ()))
+        if kind.model_config.get(
+            "table"
+        ):  # SQLModel validates nothing, and prepares it for the ORM
+            model = kind(**values)
+            model.model_fields_set.intersection_update(given)
+            return model
         return kind.model_construct(_fields_set=given, **values)
 
     return Hooks(to_plain, to_typed)

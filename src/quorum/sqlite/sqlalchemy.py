@@ -11,18 +11,21 @@ This needs `pip install quorumkit[sqlalchemy]`. A transaction of SQLAlchemy is a
 
 from __future__ import annotations
 
+import itertools
+import re
 import sqlite3
-from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
-from typing import Any, TypeVar, overload
+from typing import Any, Final, TypeVar, cast, overload
 
+from quorum.sqlite.rules import has_autoincrement, without_texts
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
-    from sqlalchemy import Connection, Engine, NullPool, create_engine
+    from sqlalchemy import Connection, Engine, NullPool, String, create_engine
     from sqlalchemy.dialects import registry
+    from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
     from sqlalchemy.orm import Session
 
@@ -31,51 +34,152 @@ __all__ = ["open_connection", "open_session"]
 S = TypeVar("S", bound=Session)
 
 
-class _Borrowed:
-    """A DB-API connection whose transactions are savepoints of another, which it never closes."""
+_ONLY_READS: Final = re.compile(
+    r"(?is)\s*(select|pragma|with(?!.*\b(insert|update|delete|into)\b))\b"
+)
+_BEGINS: Final = re.compile(r"(?i)\s*begin\b")
+_COLLATED: Final = re.compile(r"""(?is)\s*(?:"([^"]*)"|\W?(\w+)).*\bcollate\W+(\w+)""")
+"""Matches the definition of a column with a collation: its name, quoted or not, and that."""
 
-    def __init__(self, db: sqlite3.Connection) -> None:
-        self._db = db
-        self._has_begun = False
+_numbers: Final = itertools.count()
 
-    def cursor(self) -> sqlite3.Cursor:
-        cursor = self._db.cursor()
-        cursor.row_factory = None
-        return cursor
 
-    def begin(self) -> None:
-        self._db.execute("SAVEPOINT sqlalchemy")
-        self._has_begun = True
+class _Borrowed(sqlite3.Connection):
+    """A DB-API connection whose transactions are savepoints of `db`, which it never closes.
+
+    Applications register listeners that prepare the connections of all engines. They run before
+    `db` is set, and so they only change an empty database in memory.
+
+    As in `sqlite3`, a transaction begins with its first write. Else the rollback of a session that
+    has only read would undo what another session has committed since.
+    """
+
+    db: sqlite3.Connection | None = None
+    _savepoint = ""
+
+    def cursor(self) -> Any:  # type: ignore[override]
+        return super().cursor() if self.db is None else _Cursor(self.db.cursor(), self._prepare)
+
+    def _prepare(self, sql: str) -> str:
+        if _BEGINS.match(sql):
+            return ""
+        if self.db and not self._savepoint and not _ONLY_READS.match(sql):
+            self._savepoint = f"sqlalchemy_{next(_numbers)}"
+            self.db.execute(f"SAVEPOINT {self._savepoint}")
+        return sql
 
     def commit(self) -> None:
-        if self._has_begun:
-            self._has_begun = False
-            self._db.execute("RELEASE sqlalchemy")
+        self._end("RELEASE {0}")
 
     def rollback(self) -> None:
-        if self._has_begun:
-            self._db.execute("ROLLBACK TO sqlalchemy")
-            self.commit()
+        # These mean that the whole command is undone, and must not hide the reason for that.
+        with suppress(sqlite3.OperationalError, sqlite3.NotSupportedError):
+            self._end("ROLLBACK TO {0}; RELEASE {0}")
 
-    close = rollback
+    def _end(self, script: str) -> None:
+        name, self._savepoint = self._savepoint, ""
+        try:
+            if self.db and name:
+                self.db.executescript(script.format(name))
+        except sqlite3.OperationalError as error:
+            if name not in str(error):
+                raise
+            raise sqlite3.ProgrammingError(
+                "two sessions have written at once, and the earlier one has ended the transaction "
+                "of both: commit one before the other writes, or use only one"
+            ) from None
+
+
+class _Cursor:
+    """A cursor that returns tuples, and passes each statement through `prepare`."""
+
+    def __init__(self, cursor: sqlite3.Cursor, prepare: Callable[[str], str]) -> None:
+        cursor.row_factory = None
+        self._cursor, self._prepare = cursor, prepare
+
+    def execute(self, sql: str, parameters: Any = ()) -> sqlite3.Cursor:
+        return self._cursor.execute(self._prepare(sql), parameters)
+
+    def executemany(self, sql: str, parameters: Any) -> sqlite3.Cursor:
+        return self._cursor.executemany(self._prepare(sql), parameters)
+
+    def executescript(self, script: str) -> sqlite3.Cursor:
+        self._prepare("")
+        return self._cursor.executescript(script)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._cursor
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._cursor, name)
+
+
+class _SortingCompiler(SQLiteDDLCompiler):
+    """Sorts a table's constraints. Alembic takes them from a set, whose order differs by server."""
+
+    def create_table_constraints(self, table: Any, *args: Any, **kw: Any) -> str:
+        """Return the constraints that SQLAlchemy would write, in the order of their texts."""
+        unsorted = super().create_table_constraints(table, *args, **kw)  # type: ignore[no-untyped-call]
+        texts = filter(None, map(self.process, table.constraints))
+        return ", \n\t".join(sorted(text for text in texts if text in unsorted))
 
 
 class _Dialect(SQLiteDialect_pysqlite):
-    """The dialect for `_Borrowed`. It sets nothing on the connection."""
+    """The dialect for `_Borrowed`.
+
+    Alembic rebuilds a table from its reflection, and loses what that lacks. So this adds what
+    SQLAlchemy does not find in a definition that was written by hand.
+    """
 
     supports_statement_cache = True
+    ddl_compiler = _SortingCompiler
 
     def on_connect(self) -> Any:
         return None
 
-    def get_isolation_level(self, dbapi_connection: Any) -> Any:  # noqa: ARG002 - an override
-        return "SERIALIZABLE"
+    def get_table_options(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
+        options = super().get_table_options(connection, table_name, *args, **kw)
+        if has_autoincrement(_definition(connection, table_name)):
+            return {**options, "sqlite_autoincrement": True}
+        return options
 
-    def do_begin(self, dbapi_connection: Any) -> None:
-        dbapi_connection.begin()
+    def get_columns(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
+        columns = super().get_columns(connection, table_name, *args, **kw)
+        body, count = without_texts(_definition(connection, table_name)).partition("(")[2], 1
+        while count:
+            body, count = re.subn(r"\([^()]*\)", " ", body)
+        found = filter(None, map(_COLLATED.match, body.split(",")))
+        collations = {each[1] or each[2]: each[3] for each in found}
+        for column in columns:
+            if column["name"] in collations and isinstance(column["type"], String):
+                column["type"].collation = collations[column["name"]]
+        return columns
+
+    def get_foreign_keys(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
+        keys = super().get_foreign_keys(connection, table_name, *args, **kw)
+        sql = 'SELECT "table", "from", on_update, on_delete FROM pragma_foreign_key_list(?)'
+        for parent, column, *actions in connection.exec_driver_sql(sql, (table_name,)).all():
+            options = zip(("onupdate", "ondelete"), actions, strict=True)
+            for key in keys:
+                if (key["referred_table"], key["constrained_columns"]) == (parent, [column]):
+                    key["options"].update(each for each in options if each[1] != "NO ACTION")
+        return keys
+
+    def get_unique_constraints(
+        self, connection: Any, table_name: str, *args: Any, **kw: Any
+    ) -> Any:
+        known = list(super().get_unique_constraints(connection, table_name, *args, **kw))
+        sql = "SELECT name FROM pragma_index_list(?) WHERE origin = 'u'"
+        for index in connection.exec_driver_sql(sql, (table_name,)).all():
+            rows = connection.exec_driver_sql("SELECT name FROM pragma_index_info(?)", (*index,))
+            if (names := rows.scalars().all()) not in [each["column_names"] for each in known]:
+                known.append({"name": None, "column_names": names})
+        return known
 
 
-_lent: ContextVar[sqlite3.Connection] = ContextVar("lent")
+def _definition(connection: Connection, table: str) -> str:
+    sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE"
+    return connection.exec_driver_sql(sql, (table,)).scalar() or ""
 
 
 @cache
@@ -83,7 +187,7 @@ def _engine() -> Engine:
     """Return the one engine, which caches compiled statements for all connections."""
     registry.register("sqlite.quorum", __name__, _Dialect.__name__)
     return create_engine(
-        "sqlite+quorum://", creator=lambda: _Borrowed(_lent.get()), poolclass=NullPool
+        "sqlite+quorum://", creator=lambda: _Borrowed(":memory:"), poolclass=NullPool
     )
 
 
@@ -93,13 +197,10 @@ def open_connection(db: sqlite3.Connection) -> Iterator[Connection]:
 
     For Alembic use `Operations(MigrationContext.configure(connection))` in a `@migration`.
     """
-    token = _lent.set(db)
-    try:
-        with _engine().connect() as connection:
-            yield connection
-            connection.commit()
-    finally:
-        _lent.reset(token)
+    with _engine().connect() as connection:
+        cast("_Borrowed", connection.connection.dbapi_connection).db = db
+        yield connection
+        connection.commit()
 
 
 @overload

@@ -1,5 +1,6 @@
 """SQLAlchemy, SQLModel and Alembic's operations work in commands, queries and migrations."""
 
+import sqlite3
 from datetime import datetime
 
 import pytest
@@ -13,6 +14,7 @@ from quorum import command, migration
 from quorum.sqlite import Database
 from quorum.sqlite.sqlalchemy import open_connection, open_session
 from quorum.testing import open_cluster
+from tests.quorum.sqlite.shop import ADD, Shop
 
 
 class Base(DeclarativeBase):
@@ -48,6 +50,14 @@ class Visitor(sqlmodel.SQLModel, table=True):
     """A model of SQLModel."""
 
     name: str = sqlmodel.Field(primary_key=True)
+
+
+class Item(sqlmodel.SQLModel, table=True):
+    """A model of SQLModel for the shop."""
+
+    __tablename__ = "items"
+    id: int | None = sqlmodel.Field(default=None, primary_key=True)
+    name: str
 
 
 class Blog(Database):
@@ -122,3 +132,120 @@ async def test_alembic_rebuilds_a_table_with_children_only_in_a_migration(autoju
         assert {"fig": (3, True)} == await blog.read(Blog.posts)
         columns = await blog.read(lambda it: it.db.execute("PRAGMA table_info(posts)").fetchall())
         assert (1, "title", "TEXT", 1, None, 0) == columns[1]
+
+
+class OrmShop(Shop):
+    """Has the habits of applications that were written for an engine."""
+
+    @command
+    def save(self, item: Item) -> Item:
+        """Add the argument itself, as SQLModel's tutorial does."""
+        with open_session(self.db, sqlmodel.Session) as session:
+            session.add(item)
+        return item
+
+    @command
+    def use_two_sessions(self) -> None:
+        """Commit in one session, while another one reads and rolls back."""
+        with open_session(self.db) as reader, open_session(self.db) as writer:
+            for name in ("first", "second"):
+                reader.execute(sa.select(Item)).all()
+                writer.execute(sa.text(ADD(name)))
+                writer.commit()
+                reader.rollback()
+            writer.connection().connection.cursor().execute(ADD("undone"))
+            writer.rollback()
+
+    @command
+    def write_in_two_sessions(self) -> None:
+        """Commit the earlier of two transactions, and roll back the later one."""
+        with open_session(self.db) as earlier, open_session(self.db) as later:
+            earlier.execute(sa.text(ADD("committed")))
+            later.execute(sa.text(ADD("undone")))
+            earlier.commit()
+            later.rollback()
+
+    @command
+    def rebuild(self) -> None:
+        """Let Alembic change a column of the table `users`."""
+        with open_connection(self.db) as connection:
+            operations = Operations(MigrationContext.configure(connection))
+            with operations.batch_alter_table("users") as batch:
+                batch.alter_column("item", nullable=False)
+
+
+async def test_a_table_of_sqlmodel_can_be_an_argument(autojump_clock):
+    """It arrives as an object that a session accepts."""
+    async with open_cluster(OrmShop) as cluster:
+        item = await cluster.replicas["n1"].do(OrmShop.save, Item(name="pear"))
+        assert (1, "pear") == (item.id, item.name)
+
+
+async def test_a_session_that_only_reads_does_not_undo_the_commits_of_another(autojump_clock):
+    """With an engine each has its own connection."""
+    async with open_cluster(OrmShop) as cluster:
+        await cluster.replicas["n1"].do(OrmShop.use_two_sessions)
+        assert [["first", "second"]] * 3 == [each.names() for each in await cluster.settle()]
+
+
+async def test_transactions_that_overlap_without_nesting_are_refused(autojump_clock):
+    """Savepoints cannot keep them apart. With an engine the second would find the file locked."""
+    async with open_cluster(OrmShop) as cluster:
+        with pytest.raises(sa.exc.ProgrammingError, match="two sessions"):
+            await cluster.replicas["n1"].do(OrmShop.write_in_two_sessions)
+
+
+async def test_the_error_of_a_trigger_that_rolls_back_reaches_the_caller(autojump_clock):
+    """The session's own rollback then finds no savepoint."""
+    trigger = "CREATE TRIGGER t AFTER INSERT ON items BEGIN SELECT RAISE(ROLLBACK, 'closed'); END"
+    async with open_cluster(OrmShop) as cluster:
+        await cluster.replicas["n1"].do(Shop.run, [trigger])
+        with pytest.raises(sa.exc.IntegrityError, match="closed"):
+            await cluster.replicas["n1"].do(OrmShop.save, Item(name="pear"))
+
+
+@pytest.mark.parametrize(
+    ("event", "listener"),
+    [
+        ("connect", lambda db, _: db.cursor().execute("PRAGMA foreign_keys = ON")),
+        ("connect", lambda db, _: db.create_function("one", 0, lambda: 1)),
+        ("begin", lambda connection: connection.exec_driver_sql("BEGIN")),
+    ],
+    ids=["pragma", "function", "begin"],
+)
+async def test_listeners_for_all_engines_do_no_harm(autojump_clock, request, event, listener):
+    """SQLAlchemy's guide recommends them. A server that lacks them must get the same results."""
+    sa.event.listen(sa.Engine, event, listener)
+    request.addfinalizer(lambda: sa.event.remove(sa.Engine, event, listener))
+    async with open_cluster(OrmShop) as cluster:
+        await cluster.replicas["n1"].do(OrmShop.save, Item(name="pear"))
+        assert ["pear"] == await cluster.replicas["n1"].read(Shop.names)
+
+
+async def test_alembic_keeps_the_rules_that_stand_beside_a_column(autojump_clock):
+    """SQLAlchemy's own reflection misses each of these."""
+    users = """CREATE TABLE users (
+        id INTEGER PRIMARY KEY AUTOINCREMENT, -- one, two
+        mail VARCHAR(80) DEFAULT 'a, b' COLLATE NOCASE UNIQUE,
+        item INTEGER REFERENCES items (id) ON DELETE CASCADE
+    )"""
+    add = "INSERT INTO users (mail, item) VALUES ('{}', 1) RETURNING id".format
+    async with open_cluster(OrmShop) as cluster:
+        shop = cluster.replicas["n1"]
+        await shop.do(Shop.run, [ADD("pear"), users, add("ann")])
+        await shop.do(OrmShop.rebuild)
+        with pytest.raises(sqlite3.IntegrityError, match="UNIQUE"):
+            await shop.do(Shop.run, [add("Ann")])
+        assert [[2]] == await shop.do(Shop.run, ["DELETE FROM items", ADD("fig"), add("ann")])
+
+
+async def test_alembic_writes_the_same_definition_on_all_servers(autojump_clock):
+    """It keeps the constraints in a set."""
+    constraints = ", ".join(f"CONSTRAINT c{number} CHECK (item != {number})" for number in range(8))
+    async with open_cluster(OrmShop) as cluster:
+        shop = cluster.replicas["n1"]
+        await shop.do(Shop.run, [f"CREATE TABLE users (item INTEGER, {constraints})"])
+        await shop.do(OrmShop.rebuild)
+        query = "SELECT sql FROM sqlite_schema WHERE name = 'users'"
+        (definition,) = {each.select(query)[0][0] for each in await cluster.settle()}
+        assert 8 == definition.count("CHECK")
