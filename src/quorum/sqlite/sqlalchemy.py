@@ -9,6 +9,7 @@ This needs `pip install quorumkit[sqlalchemy]`. A transaction of SQLAlchemy is a
 `commit` and `rollback` work, and an exception from the command still undoes everything.
 """
 
+# mypy: disable-error-code="no-untyped-call"
 from __future__ import annotations
 
 import itertools
@@ -119,7 +120,7 @@ class _SortingCompiler(SQLiteDDLCompiler):
 
     def create_table_constraints(self, table: Any, *args: Any, **kw: Any) -> str:
         """Return the constraints that SQLAlchemy would write, in the order of their texts."""
-        unsorted = super().create_table_constraints(table, *args, **kw)  # type: ignore[no-untyped-call]
+        unsorted = super().create_table_constraints(table, *args, **kw)
         texts = filter(None, map(self.process, table.constraints))
         return ", \n\t".join(sorted(text for text in texts if text in unsorted))
 
