@@ -384,6 +384,7 @@ def test_a_rollback_in_a_batch_undoes_only_its_own_call():
 
 
 async def test_each_call_of_a_database_has_its_own_outcome(autojump_clock):
+    """The calls that were left out after a rollback are sent again, and applied once."""
     undone = ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)"
     refused = ADD("lost"), "PRAGMA cache_size = 1"
     async with open_cluster(Shop) as cluster:
