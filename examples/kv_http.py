@@ -7,7 +7,7 @@
     curl 10.0.0.2:8080/keys/color
 
 It needs `pip install hypercorn starlette`.
-docs/operations.md operates it: upgrades, backups, lost disks, lost majorities.
+The runbooks of docs/operations.md and docs/restores.md operate it.
 
 Prints:
     PUT /keys/color green: 200 ok

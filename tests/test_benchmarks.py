@@ -87,13 +87,14 @@ def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     assert page.read_text().endswith(f"{machine()}.*\n<!-- end -->\nBetween.\n{other}\n")
 
 
-def test_the_speed_in_the_readme_is_that_of_the_report():
+@pytest.mark.parametrize("page", ["README.md", "docs/performance.md"])
+def test_the_speed_on_a_page_is_that_of_the_report(page):
     """Each ratio in its table is a cell of a measured table."""
     measured = "".join(table[0] for table in report.TABLE.finditer(report.PAGE.read_text()))
-    speed = (ROOT / "README.md").read_text().partition("## Speed")[2].partition("\n## ")[0]
-    ratios = re.findall(r"\| \**([\d.]+)\** \|$", speed, re.MULTILINE)
+    _, heading, rows = (ROOT / page).read_text().partition("| Ratio |\n")
+    ratios = re.findall(r"\| \**([\d.,]+)\** \|$", rows, re.MULTILINE)
 
-    assert ratios
+    assert heading
     assert not [ratio for ratio in ratios if f" {ratio} |" not in measured]
 
 

@@ -22,6 +22,7 @@ RUN_WITHOUT_MARKERS = {
     ("access-control.md", "sh"),  # test_docs_production.py
     ("production.md", "sh"),  # the same
     ("operations.md", "sh"),  # test_runbooks.py
+    ("restores.md", "sh"),  # both of these
     ("extending.md", "python"),  # test_docs_extending.py
 }
 README_COMMANDS = ("demo command", "test command", "long test command")

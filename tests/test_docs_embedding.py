@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.long
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGES = (
     "embedding.md",
+    "registry.md",
     "sqlite.md",
     "upgrades.md",
     *sorted(f"guides/{page.name}" for page in DOCS.glob("guides/*.md")),
@@ -31,8 +33,8 @@ def test_an_example_prints_what_the_page_says(code, printed, tmp_path):
     """It runs as a separate file, with warnings treated as errors."""
     path = tmp_path / "example.py"
     path.write_text(code)
-    line = [sys.executable, "-W", "error", str(path)]
-    done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
+    line, env = [sys.executable, "-W", "error", str(path)], os.environ | {"TMPDIR": str(tmp_path)}
+    done = subprocess.run(line, env=env, capture_output=True, text=True, timeout=60, check=False)
 
     assert done.returncode == 0, done.stderr
     assert printed == done.stdout

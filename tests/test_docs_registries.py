@@ -30,6 +30,9 @@ def files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name, code in blocks(PAGE, "file").items():
         Path(name).write_text(code)
+    Path("release2.py").write_text(
+        blocks((DOCS / "upgrades.md").read_text(), "file")["release2.py"]
+    )
 
 
 def run(*words, stderr=None, **variables):
@@ -125,12 +128,10 @@ trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 @pytest.mark.long
 def test_a_consumer_calls_a_provider():
-    """Both find their agent in the environment. The README has the same two programs.
+    """Both find their agent in the environment.
 
     The consumer never closes its `Balancers`, and still exits without a warning.
     """
-    readme = blocks((DOCS.parent / "README.md").read_text(), "example")
-    assert all(readme[name] == CALLING[name] for name in ("provider", "consumer"))
     (port,) = free_ports(1)
     Path("web.py").write_text(CALLING["provider"].replace("8000", str(port)))
     with (

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import builtins
+import os
 import re
 import subprocess
 import sys
@@ -12,6 +14,7 @@ import pytest
 import catalog
 import quorum
 import rumor
+from tests.test_docs_registries import free_ports
 
 ROOT = Path(__file__).resolve().parent.parent
 README = (ROOT / "README.md").read_text("utf-8")
@@ -33,17 +36,17 @@ def example(name: str) -> str:
 @pytest.mark.parametrize(
     ("name", "printed"),
     [
-        ("counter", "together: 40 42\n"),
-        ("kernel", "(Worker(name='ann', model='a100'),)\n"),
-        ("serverless", "web is at [8080]\n"),
+        ("counter", "40\n42\n"),
+        ("gossip", "bob has joined\n"),
         ("catalog", "web is at [8080]\n"),
-        ("gossip", "bob has joined\nbob is gone\n"),
     ],
 )
-def test_the_examples_run_as_written(name, printed):
-    """Each runs in a separate process, with warnings treated as errors."""
-    line = [sys.executable, "-W", "error", "-c", example(name)]
-    done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
+def test_the_examples_run_as_written(name, printed, tmp_path):
+    """Each runs in a separate process, on free ports, with warnings treated as errors."""
+    ports = free_ports(3)
+    code = re.sub(r":700([123])", lambda port: f":{ports[int(port[1]) - 1]}", example(name))
+    line, env = [sys.executable, "-W", "error", "-c", code], os.environ | {"TMPDIR": str(tmp_path)}
+    done = subprocess.run(line, env=env, capture_output=True, text=True, timeout=60, check=False)
 
     assert done.returncode == 0, done.stderr
     assert printed == done.stdout
@@ -87,13 +90,15 @@ def test_the_map_beside_the_paper_names_what_is_there():
 
 
 def test_every_setting_and_error_named_in_the_docs_exists():
-    """`Config.x` is a field; an error in the tables is an error of the package."""
+    """`Config.x` is a field; an error in the table of errors is a public class."""
     text = "".join(path.read_text() for path in DOCS)
     for field in re.findall(r"`Config\.([a-z_]+)`", text):
         assert hasattr(quorum.Config(), field) or hasattr(rumor.Config(), field), field
-    table = (ROOT / "docs" / "guarantees.md").read_text()
-    for error in re.findall(r"^\| `([A-Z]\w+)", table, re.MULTILINE):
-        assert hasattr(quorum, error) or hasattr(catalog, error), error
+    table = (ROOT / "docs" / "guides" / "errors.md").read_text()
+    errors = re.findall(r"`([A-Z]\w+)", " ".join(re.findall(r"(?m)^\| (.*?) \|", table)))
+    assert len(errors) > 20
+    for error in errors:
+        assert any(hasattr(module, error) for module in (quorum, catalog, builtins)), error
 
 
 def test_the_program_about_access_control_is_denied_one_key():

@@ -21,7 +21,11 @@ import pytest
 from attrs import define
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = (ROOT / "docs" / "operations.md").read_text()
+RESTORES, _, REGISTRY_RESTORES = (
+    (ROOT / "docs/restores.md").read_text().partition("\n## A registry\n")
+)
+"""The tests of the agent follow the second part."""
+PAGE = (ROOT / "docs" / "operations.md").read_text() + RESTORES
 FAKE = Path(__file__).with_name("fake_systemctl.py")
 SECONDS_MAX = 150.0
 """The timeout for all commands of a runbook."""
@@ -29,7 +33,7 @@ SECONDS_MAX = 150.0
 STORIES = {
     "a day, and two fires": (
         "Check the cluster",
-        "Restart or upgrade",
+        "Restart all servers",
         "Add a server",
         "Remove a server",
         "A majority is lost for good",

@@ -7,7 +7,7 @@ It builds a Windows installation in a temporary folder, or in the one that `--ke
 next run finds it. It needs Linux on x86-64 with Wine 8 or newer, GNU ld, micromamba and uv. Python
 comes from conda-forge, and the packages are those of `tests/requirements.txt`.
 
-Wine is not Windows: docs/systems.md says what this shows and what it cannot show.
+Wine is not Windows: docs/contributing/verification.md says what this can and cannot show.
 """
 
 from __future__ import annotations

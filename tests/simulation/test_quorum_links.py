@@ -29,7 +29,7 @@ BARRED = {
     "chain of three, a pair": ["d led, ae behind", "d led, ac behind"],
     "chain of three": ["d led, ae behind", "d led, ac behind"],
 }
-"""`docs/guarantees.md` has this list: connected servers exist, and none of them is electable."""
+"""The documents have this list: connected servers exist, and none of them is electable."""
 
 
 def barred(topologies):
@@ -95,7 +95,7 @@ def test_topologies_without_progress_are_as_documented():
 
 def test_the_guarantees_name_every_exception():
     """The page lists the links of each, up to the order of the letters."""
-    text = (Path(__file__).parents[2] / "docs" / "guarantees.md").read_text()
+    text = (Path(__file__).parents[2] / "docs" / "contributing" / "verification.md").read_text()
 
     for name in BARRED:
         (row,) = (line for line in text.splitlines() if line.startswith(f"  | {name} |"))

@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from catalog import Service
-from tests.test_runbooks import ROOT, Deployment, deployment
+from tests.test_runbooks import REGISTRY_RESTORES, ROOT, Deployment, deployment
 
 __all__ = ["deployment"]
 
@@ -37,7 +37,7 @@ reconnect_interval = 0.5
 
 def runbooks(page: str) -> dict[str, list[str]]:
     """Return the shell blocks of each section that has some."""
-    parts = re.split(r"(?m)^##+ (.*)$", (AGENT / "docs" / page).read_text())
+    parts = re.split(r"(?m)^##+ (.*)$", page)
     found = (re.findall(r"(?ms)^```sh\n(.*?)^```", text) for text in parts[2::2])
     return {title: blocks for title, blocks in zip(parts[1::2], found, strict=True) if blocks}
 
@@ -69,7 +69,7 @@ def configure(deployment: Deployment, key_file: str) -> None:
 def enable_access_control(deployment: Deployment) -> None:
     """Follow that runbook: a client without a token can write after each step but the last."""
     host, statuses = deployment.place("10.0.0.11"), []
-    for blocks in runbooks("access-control.md").values():
+    for blocks in runbooks((AGENT / "docs" / "access-control.md").read_text()).values():
         follow(deployment, *blocks)
         answer = httpx.put(f"http://{host}:8500/v1/kv/old", timeout=30, trust_env=False)
         statuses.append(answer.status_code)
@@ -84,11 +84,13 @@ def enable_access_control(deployment: Deployment) -> None:
 @pytest.mark.long
 def test_an_operator_follows_the_production_page(deployment):
     """A key survives a restore, lost disks and a replaced server; the log explains a check."""
-    steps = runbooks("production.md")
+    page = (AGENT / "docs" / "production.md").read_text()
+    steps = runbooks(page.replace("### Back up and restore", REGISTRY_RESTORES))
+    assert {"Restore a registry", "A majority of the servers is lost"} < steps.keys()
     follow(deployment, *steps.pop("Create certificates and a gossip key"))
     configure(deployment, "gossip.key")
     for title, blocks in steps.items():
-        if title == "Restore a backup":
+        if title == "Restore a registry":
             follow(deployment, "# on s2\ncatalog kv delete color")
         if title == "A majority of the servers is lost":
             deployment.cut_power("catalog@s1", "catalog@s2")

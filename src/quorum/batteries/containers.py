@@ -129,7 +129,11 @@ class Queue(Generic[V]):
 
     @command
     def take(self, count: int = 1) -> list[V]:
-        """Remove and return at most `count` items from the front, and about 4 MiB at most."""
+        """Remove and return at most `count` items from the front, and about 4 MiB at most.
+
+        That counts the encoded items with their defaults, also inside a command of your own that
+        returns their list.
+        """
         taken: list[V] = []
         size = 0
         while self.items and len(taken) < count:

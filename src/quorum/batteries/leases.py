@@ -63,6 +63,11 @@ class Leases(Expiring, Generic[V]):
 
     Commands with a `version` are compare-and-set: they change a key only if it has this version.
     Version 0 means that the key does not exist.
+
+    A field of a value that has its default does not count towards the 16 MiB of the history, so
+    that a change has one size in all releases. The exception is a new field whose factory makes
+    over 256 bytes (each item counts 16 more): it counts in the newer release only, so the servers
+    differ. That also holds for the items of a `Queue`. `check_upgrade` finds it with a `put`.
     """
 
     keys: dict[str, Lease[V]] = field(factory=dict)

@@ -1,4 +1,4 @@
-"""What operators do, as in the runbooks of `docs/operations.md`. Readiness is their only guide."""
+"""What operators do, as in the runbooks of the documents. Readiness is their only guide."""
 
 from __future__ import annotations
 
