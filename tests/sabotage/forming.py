@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from attrs import evolve
 
 from catalog.cluster import autopilot, bootstrap_task
@@ -26,6 +28,18 @@ def any_cluster_answers(patch):
 def gossip_without_a_cluster_id(patch):
     """The gossip pools of two clusters merge."""
     patch.setattr(Wire, "set_cluster_id", lambda *_: None)
+
+
+@broken(Named(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
+def called_into_another_cluster(patch):
+    """An empty agent belongs to the first cluster that calls its name and address."""
+    patch.setattr("rumor.trio.agent.Agent.ignoring_calls", nullcontext)
+
+
+@broken(Named(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
+def any_agent_answers_for_a_server(patch):
+    """The autopilot takes the readiness of whoever has a server's address."""
+    patch.setattr("catalog.operator.Ready.mismatch", lambda *_: "")
 
 
 @broken(Named(FORMING + "test_new_servers_found_no_cluster_while_the_old_ones_are_down"))

@@ -98,7 +98,11 @@ class Membership:
         knew_others = bool(self._remembered.addresses)
         was_member = knew_others or self._home.state.agreed or bool(self.agents.identity.id)
         self._nursery.start_soon(self.agents.run)
-        joined = await join_cluster(config, gossip, connections, discover, was_member=was_member)
+        with gossip.ignoring_calls():  # only the seeds say to which cluster an empty agent belongs
+            joined = await join_cluster(
+                config, gossip, connections, discover, was_member=was_member
+            )
+            self.agents.read()
         await self._nursery.start(self._remembered.run, gossip, self.agents)
         await self.unique_name.check()
         self.agents.read()

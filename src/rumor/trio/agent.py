@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from types import MappingProxyType
 
 import trio
@@ -117,6 +117,18 @@ class Agent(Driver):
         talk to all others, so that they can join and learn it.
         """
         self._datagrams.wire.set_cluster_id(cluster_id)
+
+    @contextmanager
+    def ignoring_calls(self) -> Iterator[None]:
+        """In this block, learn a cluster ID only by a join, not from those who call by name.
+
+        They may mean a former member of their own cluster, which had this name and address.
+        """
+        self._datagrams.wire.takes_calls = False
+        try:
+            yield
+        finally:
+            self._datagrams.wire.takes_calls = True
 
     async def leave(self) -> None:
         """Leave the cluster, and wait until some members know it, or for ``leave_timeout``.

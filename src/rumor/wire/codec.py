@@ -117,6 +117,8 @@ class Wire:
         self._head = _VERSION + self._mine
         self._any_member = self._label("")
         self._mark = b""
+        self.takes_calls = True
+        """False: while it has no cluster ID, it refuses all that one with an ID sends by name."""
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Mark all that is written from now on with this ID, and refuse other marks."""
@@ -162,7 +164,10 @@ class Wire:
             return data
         if not data.startswith(self._mark):
             raise ForeignCluster("sent by a cluster with another ID")
-        return data[MARK_BYTES:]
+        data = data[MARK_BYTES:]
+        if not (self.takes_calls or self._mark) and data[1 : 1 + LABEL_BYTES] == self._mine:
+            raise ForeignCluster("sent to a former member with this name and address")
+        return data
 
     def _open_frame(self, body: bytes) -> Any:
         if len(body) < len(OFFER) or body[0] != 0:

@@ -107,6 +107,25 @@ async def test_another_cluster_at_a_remembered_address_disturbs_neither_side(
 
 
 @pytest.mark.long
+async def test_a_new_agent_ignores_the_cluster_of_its_predecessor(agents, nursery, unused_address):
+    """It has the name and the address of a member that has just died, and waits for its seed."""
+    other = await agents.start("other", **SOLE)
+    await other.put("owner", b"other")
+    address = (await agents.start("c", join=[other.address])).address
+    await agents.crash("c")
+
+    async def start_seed() -> None:
+        await trio.sleep(2)  # the other cluster probes its member meanwhile
+        seed = await agents.start("s1", bind=unused_address, **SOLE)
+        await seed.put("owner", b"s1")
+
+    nursery.start_soon(start_seed)
+    agent = await agents.start("c", bind=address, join=[unused_address], retry_join=60)
+
+    assert "other" not in [member.name for member in await agent.members()]
+
+
+@pytest.mark.long
 async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eventually):
     """They are a majority of the old cluster. They pass requests on, and health names them."""
     servers = await agents.start_three()
