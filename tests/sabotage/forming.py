@@ -36,6 +36,12 @@ def called_into_another_cluster(patch):
     patch.setattr("rumor.trio.agent.Agent.ignoring_calls", nullcontext)
 
 
+@broken(Named(IDENTITY + "test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor"))
+def log_of_any_cluster(patch):
+    """A server with an empty log follows the first leader that calls it."""
+    patch.setattr("quorum.net.tcp.TcpLinks._check_cluster", lambda *_: None)
+
+
 @broken(Named(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
 def any_agent_answers_for_a_server(patch):
     """The autopilot takes the readiness of whoever has a server's address."""

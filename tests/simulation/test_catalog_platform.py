@@ -12,9 +12,9 @@ from tests.simulation.platform.run import run
 from tests.simulation.platform.steps import STARTS, STEPS
 
 
-@pytest.mark.parametrize("seed", [3, 8])
+@pytest.mark.parametrize("seed", [1, 3])
 def test_a_few_seeds_break_no_guarantee(seed):
-    """These runs are among the shortest."""
+    """Servers are replaced, and the cluster is scaled."""
     assert run(seed).violation is None
 
 

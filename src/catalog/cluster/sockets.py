@@ -110,7 +110,7 @@ class SocketNetwork:
             role = server_role(config.datacenter)
             tls = ServersOnly(trust.cert, trust.key, trust.ca, clients, role=role)
         # Gossip has ruled out an existing cluster before these links are opened.
-        return quorum.TcpLinks(
+        links = quorum.TcpLinks(
             config.name,
             config.cluster,
             listener=listener,
@@ -118,6 +118,8 @@ class SocketNetwork:
             tls=tls,
             bootstrap_wait=0,
         )
+        links.accepts_cluster = self.connections.identity.accepts
+        return links
 
     async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
         """See `Network.serve`."""

@@ -11,7 +11,7 @@ every program that reaches the port and names the cluster is accepted, so protec
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from logging import INFO, WARNING
 from math import inf
 from random import Random
@@ -22,7 +22,7 @@ import trio
 from quorum.config import Config
 from quorum.core.effects import Send
 from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
-from quorum.errors import ConfigError, ProtocolError, QuorumError
+from quorum.errors import ConfigError, ProtocolError, QuorumError, WrongCluster
 from quorum.log import log_event
 from quorum.net import snapshot_transfer as transfer
 from quorum.net.client_port import ClientPort
@@ -161,6 +161,8 @@ class TcpLinks:
         self._receiver: Receiver | None = None
         self._nursery: trio.Nursery | None = None
         self._address: str | None = None
+        self.accepts_cluster: Callable[[ClusterId], bool] = lambda _cluster_id: True
+        """For a server with an empty log whose owner knows the cluster's ID from elsewhere."""
         self._own = OwnIdentity(ANONYMOUS)
         self._accepted = 0
         self._snapshots = 0
@@ -347,8 +349,16 @@ class TcpLinks:
         assert self._receiver is not None, "the server runs"
         return Hello(self.cluster, self.id, purpose, self._receiver.identity)
 
+    def _check_cluster(self, name: NodeId, theirs: Identity) -> None:
+        if theirs.cluster_id and not self.accepts_cluster(theirs.cluster_id):
+            raise WrongCluster(
+                f"{name} belongs to the cluster with ID {theirs.cluster_id}, and this server to "
+                f"another one: refused"
+            )
+
     async def _receive_snapshot(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
         assert self._receiver is not None
+        self._check_cluster(hello.sender, hello.identity)
         if self._snapshots >= SNAPSHOTS_MAX:
             raise ProtocolError(f"{self._snapshots} snapshots are being received already")
         self._snapshots += 1
@@ -379,6 +389,7 @@ class TcpLinks:
         """Exchange messages until the connection ends."""
         assert self._receiver is not None
         assert self._nursery is not None
+        self._check_cluster(peer.name, identity)
         receiver, name, began = self._receiver, peer.name, trio.current_time()
         connection = Connection(
             stream,

@@ -126,6 +126,28 @@ async def test_a_new_agent_ignores_the_cluster_of_its_predecessor(agents, nurser
 
 
 @pytest.mark.long
+async def test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor(
+    agents, eventually, monkeypatch
+):
+    """That cluster's leader calls its name and address before its own leader does."""
+    theirs = await agents.start_three()
+    await theirs["s1"].put("owner", b"theirs")
+    ours = await agents.start("first", autopilot=QUICK, **SOLE)
+    await ours.put("owner", b"ours")
+    await agents.crash("s3")
+    with monkeypatch.context() as patch:
+        patch.setattr("catalog.cluster.autopilot._add_learner", lambda *_: None)
+        new = await agents.start("s3", server=True, bind=theirs["s3"].address, join=[ours.address])
+        await trio.sleep(3)
+
+    async def is_ready() -> bool:
+        return not await new.ask(Ready())
+
+    await eventually(is_ready)
+    assert b"ours" == (await new.get("owner")).value
+
+
+@pytest.mark.long
 async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eventually):
     """They are a majority of the old cluster. They pass requests on, and health names them."""
     servers = await agents.start_three()

@@ -13,6 +13,8 @@ from catalog import Indeterminate, Refused, Unavailable
 from tests.simulation.api.checks import require
 from tests.simulation.platform.application import PORT, Release
 
+ERRORS = (Indeterminate, Unavailable, Refused)
+"""The only errors that a command may end with."""
 RECOVERY_INDEXES = 1 << 32
 """The log of the n-th recovery begins at n times this, so an index tells who has answered."""
 
@@ -45,10 +47,10 @@ class Caller:
         order = release.order(next(ledger.numbers), ledger.cluster)
         try:
             index = await registry.do(release.add(order))
-        except (Unavailable, Refused, Indeterminate) as error:
+        except ERRORS as error:
+            outcome = next(kind.__name__ for kind in ERRORS if isinstance(error, kind))
             if not isinstance(error, Indeterminate):
                 ledger.refused.add(order.id)
-            outcome = type(error).__name__
             getLogger("simulation").info("* %s gets %r", self.name, error)
         else:
             ledger.known[self._answered(index, seen)].add(order.id)

@@ -42,8 +42,10 @@ class Network(tcp.Network):
         self._addresses: list[str] = []
         self._free: list[str] = []
 
-    def allocate(self, *, reuse: bool = False) -> str:
+    def allocate(self, *, reuse: bool = False, wanted: str = "") -> str:
         """Return an address for a pod: a new one, or one that any other pod has had."""
+        if wanted:
+            return self._free.pop(self._free.index(wanted))
         if self._free and (reuse or self._random.random() < self._reuse):
             return self._free.pop(self._random.randrange(len(self._free)))
         self._addresses.append(f"10.0.0.{len(self._addresses) + 1}")

@@ -44,9 +44,9 @@ class Pod:
         self._network, self._nursery = network, nursery
         self._scope, self._stopped = trio.CancelScope(), trio.Event()
 
-    def start(self, *, reuse: bool = False) -> None:
-        """Start the pod at some address; with `reuse` at one that has been in use."""
-        self.host = self._network.allocate(reuse=reuse)
+    def start(self, *, reuse: bool = False, host: str = "") -> None:
+        """Start the pod at `host`, or at some address; with `reuse` at one that has been in use."""
+        self.host = self._network.allocate(reuse=reuse, wanted=host)
         self._scope, self._stopped = trio.CancelScope(), trio.Event()
         log.info("* %s starts at %s", self, self.host)
         self._nursery.start_soon(self._supervise)

@@ -94,12 +94,7 @@ async def start_others_in_an_outage(cluster: Deployment) -> None:
 
 async def swap_addresses(cluster: Deployment) -> None:
     """A cluster next door has the same names. Both restart, and get each other's addresses."""
-    other = Deployment(
-        f"neighbour{cluster.platform.counts['step: swap_addresses']}", cluster.platform
-    )
-    await start_together(other)
-    await other.wait_ready()
-    await Caller("a neighbour", other.ledger).write(other.servers[0], other.release)
+    other = await _start_neighbour(cluster)
     moving = [cluster.servers, other.servers[: cluster.random.randint(1, 3)]]
     await cluster.stop(moving[0] + moving[1])
     _wipe_one(cluster)
@@ -108,6 +103,24 @@ async def swap_addresses(cluster: Deployment) -> None:
         await trio.sleep(cluster.random.choice((0.0, 12.0)))
     await cluster.wait_ready()
     await other.check()
+    await other.stop(other.servers)
+
+
+async def inherit_address(cluster: Deployment) -> None:
+    """An empty server gets the address of its namesake next door, whose cluster still calls it."""
+    other = await _start_neighbour(cluster)
+    pod = cluster.random.choice(
+        [one for one in cluster.servers if one.config.bootstrap_expect != 1]
+    )
+    namesake = next((one for one in other.servers if one.name == pod.name), other.servers[0])
+    host = namesake.host
+    await cluster.stop([pod, namesake])
+    pod.wipe()
+    pod.start(host=host)
+    await trio.sleep(12.0)
+    namesake.start()
+    await other.wait_ready()
+    other.check_founded_once()
     await other.stop(other.servers)
 
 
@@ -161,6 +174,14 @@ async def try_faulty_release(cluster: Deployment) -> None:
     pod.start()
 
 
+async def _start_neighbour(cluster: Deployment) -> Deployment:
+    other = Deployment(f"neighbour{len(cluster.platform.network.services)}", cluster.platform)
+    await start_together(other)
+    await other.wait_ready()
+    await Caller("a neighbour", other.ledger).write(other.servers[0], other.release)
+    return other
+
+
 def _emptied(cluster: Deployment, pod: Pod) -> Pod:
     """Return the empty successor of a stopped server. It may have another name."""
     if cluster.random.random() < 0.5:
@@ -200,6 +221,6 @@ STEPS = (
     recover_from_survivor,
     upgrade,
     try_faulty_release,
-    restart_all,
+    inherit_address,
 )
 """The seeds take turns with them, so the last digit of a seed names its first step."""
