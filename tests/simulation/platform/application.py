@@ -37,7 +37,8 @@ def make_release(
         port: the default of a stored field, which no release may change.
 
     """
-    delivery: Any = Enum("Delivery", ["POST", "COURIER"] if adds else ["POST"])
+    make_enum: Any = Enum
+    delivery = make_enum("Delivery", ["POST", "COURIER"] if adds else ["POST"])
     annotations = {"id": str, "cluster": str, "delivery": delivery, "port": int, "times": int}
     defaults = {"port": port, "times": 1} | ({"tip": 0} if adds else {})
     annotations |= {"tip": int} if adds else {}

@@ -104,7 +104,7 @@ class Network(tcp.Network):
 
     async def _open_port(self, bind: Address, *, listener: Any = None) -> MemoryPort:
         port = await self._udp.open_port(bind, listener=listener)
-        port.dial = lambda to: self._connect(*to)  # type: ignore[method-assign,assignment]
+        port.dial = lambda to: self._connect(*to)  # type: ignore[method-assign]
         return port
 
 
