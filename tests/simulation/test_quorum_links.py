@@ -98,7 +98,7 @@ def test_the_guarantees_name_every_exception():
     text = (Path(__file__).parents[2] / "docs" / "contributing" / "verification.md").read_text()
 
     for name in BARRED:
-        (row,) = (line for line in text.splitlines() if line.startswith(f"  | {name} |"))
+        (row,) = (line for line in text.splitlines() if line.startswith(f"| {name} |"))
         (topology,) = (each for each in named(5) if each.name == name)
         assert topology == links(5, row.split("|")[2].replace(",", ""))
 
