@@ -7,7 +7,9 @@ is nearly reStructuredText; `as_rst` does the rest.
 from __future__ import annotations
 
 import re
+import runpy
 import sys
+from pathlib import Path
 from typing import Any
 
 from docutils import nodes
@@ -17,7 +19,7 @@ from sphinx.ext.napoleon import GoogleDocstring
 
 project = "quorumkit"
 suppress_warnings = ["ref.python"]  # names that quorum, quorum.aio and quorum.blocking share
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary"]
 html_theme = "furo"
 html_title = "quorumkit"
 html_show_copyright = False
@@ -28,7 +30,8 @@ default_role = "py:obj"
 myst_heading_anchors = 4
 myst_enable_extensions = ["colon_fence"]
 autodoc_member_order = "groupwise"
-autodoc_default_options = {"members": True, "show-inheritance": True}
+autodoc_default_options = {"show-inheritance": True}
+autosummary_generate = False  # reference_pages.py writes the pages
 
 
 def as_rst(_: Sphinx, what: str, name: str, _of: Any, _options: Any, lines: list[str]) -> None:
@@ -65,5 +68,6 @@ def resolve(app: Sphinx, env: Any, node: nodes.Element, text: nodes.Element) -> 
 
 def setup(app: Sphinx) -> None:
     """See Sphinx."""
+    runpy.run_path(str(Path(app.confdir, "reference_pages.py")))["write_pages"]()
     app.connect("autodoc-process-docstring", as_rst)
     app.connect("missing-reference", resolve)

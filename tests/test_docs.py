@@ -6,11 +6,11 @@ import ast
 import re
 import subprocess
 import sys
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from docs import reference_pages
 from tests import test_docs_embedding
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -87,13 +87,7 @@ def test_the_site_is_built_without_a_warning(tmp_path):
     done = subprocess.run(line, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stderr
-    built, page = (
-        (tmp_path / "docs" / "reference.html").read_text(),
-        (DOCS / "reference.md").read_text(),
-    )
-    assert [] == [
-        name
-        for package in ("quorum", "rumor", "catalog")
-        for name in import_module(package).__all__
-        if f'{package}.{name}"' not in built and f"`{name}`" not in page
-    ]
+    for module, homes in reference_pages.homes().items():
+        page = (tmp_path / "docs" / "reference" / f"{module}.html").read_text()
+        described = re.findall(rf'<dt [^>]*id="{re.escape(module)}\.(\w+)"', page)
+        assert sorted(described) == [name for name, home in homes.items() if home == module]

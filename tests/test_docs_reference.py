@@ -9,17 +9,23 @@ from pathlib import Path
 
 import pytest
 
+from docs.reference_pages import MODULES, homes, page, public_names
+
 ROOT = Path(__file__).resolve().parent.parent
-LISTED = re.findall(r"automodule:: (\S+)", (ROOT / "docs" / "reference.md").read_text())
-"""The modules of which the reference shows all public names."""
 
 
-def public_names(module: str) -> dict[str, object]:
-    found = import_module(module)
-    defined = [
-        name for name, one in vars(found).items() if getattr(one, "__module__", "") == module
+def test_each_public_name_is_described_once():
+    """Other modules that export it link to that place. `page` refuses a constant without a text."""
+    described = [
+        (name, id(public_names(module)[name]))
+        for module, names in homes().items()
+        for listed in re.findall(r"(?::members:|py:data::) (.*)", page(module, names))
+        for name in listed.split(", ")
     ]
-    return {name: getattr(found, name) for name in getattr(found, "__all__", defined)}
+    public = {(name, id(one)) for module in MODULES for name, one in public_names(module).items()}
+
+    assert sorted(public) == sorted(described)
+    assert "`~quorum.Unavailable`" in page("catalog", homes()["catalog"])
 
 
 def test_each_package_with_public_names_is_in_the_reference():
@@ -29,7 +35,7 @@ def test_each_package_with_public_names_is_in_the_reference():
         ".".join(stub.parent.relative_to(source).parts) for stub in source.rglob("__init__.pyi")
     }
 
-    assert set() == packages - set(LISTED)
+    assert set() == packages - set(MODULES)
 
 
 def test_the_documents_and_examples_import_only_what_is_in_the_reference():
@@ -44,15 +50,15 @@ def test_the_documents_and_examples_import_only_what_is_in_the_reference():
     assert set() == {
         f"{module}.{name}"
         for module, name in used
-        if f"{module}.{name}" not in LISTED
-        and not (module in LISTED and name in public_names(module))
+        if f"{module}.{name}" not in MODULES
+        and not (module in MODULES and name in public_names(module))
     }
 
 
 @pytest.mark.long
 def test_each_error_is_in_the_reference():
     """These are the errors in `errors.py`, and those that a listed docstring says are raised."""
-    public = {name: one for module in LISTED for name, one in public_names(module).items()}
+    public = {name: one for module in MODULES for name, one in public_names(module).items()}
     wanted = {
         name
         for package in ("quorum", "rumor", "catalog")

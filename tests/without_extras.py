@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import sys
 import tomllib
 from collections.abc import Callable
@@ -18,10 +19,10 @@ import trio
 
 ROOT = Path(__file__).resolve().parent.parent
 OPTIONAL = (
-    *("cryptography", "dns", "httpx", "sqlalchemy"),
+    *("cryptography", "dns", "httpx", "matplotlib", "sqlalchemy"),
     *("aiohttp", "hypothesis", "prometheus_client", "pydantic", "pytest", "requests", "starlette"),
 )
-ADAPTERS = re.compile(r"\.(aiohttp|httpx|httpx2|httpx_common|requests|sqlalchemy|stateful)$")
+ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests|sqlalchemy)$")
 """These modules serve programs that already use a library."""
 
 
@@ -42,6 +43,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("quorum.cli.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog.metrics")),
+    ("plot", lambda: import_module("quorum.bench.show").plot_file("rates.png")),
     ("sqlalchemy", lambda: import_module("quorum.sqlite.sqlalchemy")),
 ]
 
@@ -57,7 +59,7 @@ def complaint(use: Callable[[], object]) -> str:
 
 def main() -> None:
     sys.modules.update(dict.fromkeys(OPTIONAL))  # type: ignore[arg-type]
-    for name in re.findall(r"automodule:: (\S+)", (ROOT / "docs" / "reference.md").read_text()):
+    for name in runpy.run_path(str(ROOT / "docs" / "reference_pages.py"))["MODULES"]:
         if not name.endswith(".metrics") and not ADAPTERS.search(name):
             exec(f"from {name} import *", {})
 

@@ -43,13 +43,10 @@ from catalog.features.services.checks import TtlCheck as TtlCheck
 from catalog.features.services.subscription import Subscription as Subscription
 from catalog.features.services.values import Answer as Answer
 from catalog.features.services.values import Change as Change
-from catalog.features.services.values import CheckState as CheckState
 from catalog.features.services.values import Instance as Instance
 from catalog.features.services.values import Node as Node
-from catalog.features.services.values import NodeView as NodeView
 from catalog.features.services.values import Service as Service
 from catalog.features.services.values import View as View
-from catalog.features.sessions.values import Behaviour as Behaviour
 from catalog.node.client import Registry as Registry
 from catalog.node.feature import Feature as Feature
 from catalog.node.open import open_node as open_node

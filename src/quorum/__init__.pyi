@@ -39,7 +39,6 @@ from quorum.machine.sessions import Sessions as Sessions
 from quorum.machine.state_machine import CommandMachine as CommandMachine
 from quorum.machine.state_machine import Failed as Failed
 from quorum.machine.state_machine import OnDisk as OnDisk
-from quorum.machine.state_machine import SnapshotData as SnapshotData
 from quorum.machine.state_machine import StateMachine as StateMachine
 from quorum.machine.state_machine import WithoutResult as WithoutResult
 from quorum.net.memory import MemoryNetwork as MemoryNetwork

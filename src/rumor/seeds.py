@@ -29,6 +29,7 @@ Discovery: TypeAlias = Callable[[], Awaitable[Iterable["Address | str"]]]
 """An async function that returns seeds, for example from the API of a cloud."""
 
 Seed: TypeAlias = Address | str | Discovery
+"""An `Address`, a text that names one, or a `Discovery`."""
 
 RESOLVE_SECONDS: Final = 5.0
 """Limit for resolving one seed. Others are contacted meanwhile."""

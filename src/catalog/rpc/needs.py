@@ -39,7 +39,10 @@ class Access(enum.Enum):
 
 _LEVELS: Final = {one: level for level, one in enumerate(Access)}
 READ: Final = Access.READ
+"""The access that a request needs to read something."""
+
 WRITE: Final = Access.WRITE
+"""The access that a request needs to change something."""
 
 
 @frozen

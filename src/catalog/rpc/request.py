@@ -212,6 +212,7 @@ def result_type_of(cls: type) -> Any:
 Handler: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Answers requests of one type."""
 Handlers: TypeAlias = Mapping[type[Request[Any]], Handler]
+"""The `Handler` for each type of request."""
 
 
 def answers(

@@ -1,4 +1,4 @@
-"""Ready-made replicated data structures for `quorum.open_replica`.
+"""Ready-made replicated data structures for `quorum.serve`.
 
     async with open_replica("n1", Dict[str, int](), storage=storage, links=links) as prices:
         await prices.do(Dict.put, "pear", 5)

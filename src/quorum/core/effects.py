@@ -208,3 +208,4 @@ Effect: TypeAlias = (
     | Trim
     | Report
 )
+"""Anything that the core asks of its driver."""

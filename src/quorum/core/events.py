@@ -239,3 +239,4 @@ Event: TypeAlias = (
     | SnapshotArrived
     | SnapshotSent
 )
+"""Anything that a driver tells the core."""

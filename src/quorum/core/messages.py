@@ -513,3 +513,4 @@ Message: TypeAlias = (
     | ForwardReply
     | Digests
 )
+"""Anything that one server sends to another."""

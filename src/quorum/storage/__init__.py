@@ -15,7 +15,7 @@ from quorum.core.events import Recovered
 from quorum.core.messages import Members, ServerId, SnapshotMark
 from quorum.machine.state_machine import SnapshotData
 
-__all__ = ["IncomingSnapshot", "Storage", "StoredSnapshot", "new_server_id"]
+__all__ = ["IncomingSnapshot", "SnapshotData", "Storage", "StoredSnapshot", "new_server_id"]
 
 CHUNK_BYTES = 1 << 20
 """Snapshots are read from a storage in chunks of this many bytes."""

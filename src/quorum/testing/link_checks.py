@@ -48,7 +48,10 @@ from quorum.storage import IncomingSnapshot
 from quorum.storage.memory_storage import MemoryIncoming, MemorySnapshot
 
 LinkFactory: TypeAlias = Callable[[NodeId], Link]
+"""A function that makes the link of the named server."""
+
 LinkCheck: TypeAlias = Callable[[LinkFactory], Awaitable[None]]
+"""An async function that tests one rule of `Link`, and raises if it is broken."""
 
 PATIENCE = 10.0
 """Seconds after which an expected event counts as missing."""
@@ -225,3 +228,4 @@ LINK_CHECKS: tuple[LinkCheck, ...] = (
     delivers_snapshots_whole,
     says_when_a_snapshot_did_not_arrive,
 )
+"""The checks that each `Link` must pass."""

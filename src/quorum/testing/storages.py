@@ -23,7 +23,10 @@ from quorum.errors import StorageError
 from quorum.storage import SPARE_SNAPSHOTS_MAX, Storage
 
 StorageFactory: TypeAlias = Callable[[], Storage]
+"""A function that makes a storage; all that it makes have the same data, as after a restart."""
+
 StorageCheck: TypeAlias = Callable[[StorageFactory], Awaitable[None]]
+"""An async function that tests one rule of `Storage`, and raises if it is broken."""
 
 
 def entries(first: Index, *terms: Term) -> Entries:
@@ -340,3 +343,4 @@ STORAGE_CHECKS: tuple[StorageCheck, ...] = (
     refuses_snapshots_that_are_not_there,
     writes_at_once_or_not_at_all,
 )
+"""The checks that each `Storage` must pass."""

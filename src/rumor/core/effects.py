@@ -221,6 +221,7 @@ Notification: TypeAlias = (
     | Unreachable[Peer]
     | Reachable[Peer]
 )
+"""An effect that a driver passes on to the application."""
 
 Effect: TypeAlias = (
     Send
@@ -235,3 +236,4 @@ Effect: TypeAlias = (
     | RecordChanged
     | Notification
 )
+"""Anything that the core asks of its driver, or tells it."""

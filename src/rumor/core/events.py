@@ -162,3 +162,4 @@ Event: TypeAlias = (
     | QueryAnswered
     | QueryCancelled
 )
+"""Anything that a driver tells the core."""

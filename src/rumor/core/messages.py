@@ -193,6 +193,7 @@ Message: TypeAlias = (
     | QueryAnswer
     | QueryRelay
 )
+"""A message that travels in a datagram."""
 
 
 # --- gossip items: piggybacked on messages ----------------------------------------------------
@@ -238,6 +239,7 @@ class Leave:
 
 
 Update: TypeAlias = Alive | Suspect | Dead | Leave
+"""News about the health of one member."""
 
 
 EventKey: TypeAlias = tuple[int, Name, int, int]
@@ -342,6 +344,7 @@ class EventCount:
 GossipItem: TypeAlias = (
     Update | UserEvent | Query | IHave | EventCount | RecordChange | RecordVersion
 )
+"""Anything that is spread by gossip."""
 
 
 # --- requests and replies: one of each on a stream --------------------------------------------
@@ -449,4 +452,7 @@ class Refused:
 
 
 Request: TypeAlias = Compare | Push | Join | StreamPing
+"""The first message on a stream."""
+
 Reply: TypeAlias = Same | Digest | Push | StreamAck | Refused
+"""The answer to a `Request`."""

@@ -58,6 +58,7 @@ MembershipEvent: TypeAlias = (
     | Reachable[Member]
     | EventsLost
 )
+"""An event about a member, such as `Joined` or `Failed`."""
 
 AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
 """The items of a subscription."""

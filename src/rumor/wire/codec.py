@@ -88,6 +88,8 @@ STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
 
 CLUSTER_BYTES_MAX: Final = 64
 LENGTH_BYTES: Final = 4
+"""The size of the length that precedes each message on a stream."""
+
 DEPTH_MAX: Final = 8
 """Limit for nested CBOR items; those of this protocol nest to 6."""
 

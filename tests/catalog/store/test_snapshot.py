@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from catalog import CheckState, Node, ProtocolError, Service, Status, TtlCheck
+from catalog import Node, ProtocolError, Service, Status, TtlCheck
 from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
+from catalog.features.services import CheckState
 from catalog.features.services.commands import (
     RegisterCheck,
     RegisterNode,

@@ -46,6 +46,7 @@ ACL: Final[Feature] = Feature(
     on_agent=[AccessControl],
     on_server=[ServerGuard],
 )
+"""The feature of access control."""
 
 __all__ = [
     "ACL",

@@ -20,6 +20,7 @@ COORDINATES: Final[Feature] = Feature(
     on_agent=[CoordinateUpdates],
     on_server=[CoordinateBatches],
 )
+"""The feature of network coordinates."""
 
 __all__ = [
     "COORDINATES",

@@ -31,6 +31,7 @@ COORDINATE_TABLE: Final = Table(
     "node",
     watch_needs=lambda _index, _value: (),  # each coordinate hides itself
 )
+"""The table with the coordinate of each node."""
 
 
 @COORDINATE_TABLE.on_change_of(SERVICE_TABLE)

@@ -40,5 +40,6 @@ def gossip_services(*, bytes_max: int = BYTES_DEFAULT) -> Feature:
 
 
 GOSSIP_SERVICES: Final = gossip_services()
+"""The feature that `gossip_services` returns with its default settings."""
 
 __all__ = ["GOSSIP_SERVICES", "gossip_services"]

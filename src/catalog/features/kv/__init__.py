@@ -38,6 +38,7 @@ KV: Final[Feature] = Feature(
     ],
     queries=[Get, IsDelayed, Keys, Items],
 )
+"""The feature of keys and locks."""
 
 __all__ = [
     "KEY_TABLE",

@@ -350,3 +350,4 @@ def _watch_needs(index: str, value: str) -> tuple[Need, ...]:
 
 
 KEY_TABLE: Final = BaseTable("keys", KeyValue, "key", KeyTable, watch_needs=_watch_needs)
+"""The table of keys with their values."""

@@ -82,6 +82,7 @@ def local(
 
 
 LOCAL: Final = local()
+"""The feature that `local` returns with its default settings."""
 
 __all__ = [
     "LOCAL",

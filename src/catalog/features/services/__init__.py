@@ -65,6 +65,7 @@ SERVICES: Final[Feature] = Feature(
     on_agent=[LockoutCheck],
     on_server=[Reconciler],
 )
+"""The feature of nodes, services and checks."""
 
 __all__ = [
     "SERVICES",

@@ -1,6 +1,6 @@
 """The definitions of health checks, as they are registered.
 
-`catalog.CheckState` has the results. The types are Consul's: the application reports
+`CheckState` has the results. The types are Consul's: the application reports
 to a TTL check, an alias check copies the status of another service or node, and the agent runs the
 probes of all others.
 
@@ -194,3 +194,4 @@ class ScriptCheck(Probe):
 
 
 Check: TypeAlias = TtlCheck | HttpCheck | TcpCheck | UdpCheck | GrpcCheck | ScriptCheck | AliasCheck
+"""A health check of any type."""

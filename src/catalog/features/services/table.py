@@ -406,6 +406,7 @@ class _CaselessTable(BaseTable[Instance, ServiceTable]):
 SERVICE_TABLE: Final[BaseTable[Instance, ServiceTable]] = _CaselessTable(
     "services", Instance, "key", ServiceTable, watch_needs=_watch_needs
 )
+"""The table of service instances."""
 
 
 def has_meta(one: Node | Service, wanted: Mapping[str, str]) -> bool:

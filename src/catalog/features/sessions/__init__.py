@@ -25,6 +25,7 @@ SESSIONS: Final[Feature] = Feature(
     requests=[RenewSession],
     on_server=[Renewal],
 )
+"""The feature of sessions."""
 
 __all__ = [
     "SESSIONS",

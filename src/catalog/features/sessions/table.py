@@ -54,6 +54,7 @@ SESSION_TABLE: Final = Table(
     ttl=lambda session: None if session.ttl is None else GRACE_FACTOR * session.ttl,
     watch_needs=lambda _index, _value: (),  # each session hides itself
 )
+"""The table of sessions."""
 
 
 @SESSION_TABLE.on_change_of(SERVICE_TABLE)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from catalog import Behaviour, CheckState, Node, Service, Status, TtlCheck
+from catalog import Node, Service, Status, TtlCheck
 from catalog.cluster.operator import (
     AddServer,
     GetAutopilotConfig,
@@ -74,6 +74,7 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
+from catalog.features.services import CheckState
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -95,6 +96,7 @@ from catalog.features.services.queries import (
     Nodes,
     Services,
 )
+from catalog.features.sessions import Behaviour
 from catalog.features.sessions.table import (
     CreateSession,
     DestroySession,
