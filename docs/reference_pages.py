@@ -58,7 +58,8 @@ def page(module: str, names: dict[str, str]) -> str:
 
 def is_constant(one: object) -> bool:
     """Return whether this is a constant or a type alias, which has no docstring of its own."""
-    return not (inspect.isclass(one) or inspect.isfunction(inspect.unwrap(one)))  # type: ignore[arg-type]
+    is_function = callable(one) and inspect.isfunction(inspect.unwrap(one))
+    return not (inspect.isclass(one) or (is_function and one.__doc__))
 
 
 def describe_constant(name: str, value: object) -> str:

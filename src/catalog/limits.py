@@ -71,7 +71,10 @@ def integer_range(least: int, most: float, allowed: str) -> Validator:
 
 
 check_count = integer_range(0, math.inf, "a count")
+"""Accepts an integer of at least 0."""
+
 check_index = integer_range(0, math.inf, "None (always), 0 (if absent) or an index")
+"""Accepts the index of a log entry, or 0."""
 
 
 def duration_range(least: float, most: float, longest: str) -> Validator:
@@ -89,6 +92,7 @@ def duration_range(least: float, most: float, longest: str) -> Validator:
 
 
 check_interval = duration_range(INTERVAL_SECONDS_MIN, DURATION_SECONDS_MAX, "366 days")
+"""Accepts seconds from `INTERVAL_SECONDS_MIN` to 366 days."""
 
 
 def check_text(self: object, attribute: Attribute[Any], value: object) -> None:
@@ -120,6 +124,7 @@ def each_of(validator: Validator, most: int, what: str) -> Validator:
 
 
 check_names = each_of(check_name, NAMES_MAX, "names")
+"""Accepts at most `NAMES_MAX` names, each of which passes `check_name`."""
 
 
 def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, object]) -> None:
