@@ -25,7 +25,7 @@ def new_fields_not_skipped(patch):
     patch.setattr(SchemaInForce, "read", lambda _self, _key, plain: plain)
 
 
-@broken(Named(f"{TESTS}::test_upgrade_and_new_commands_work_just_after_a_restart"))
+@broken(Named(f"{TESTS}::test_new_commands_work_as_soon_as_the_upgrade_returns"))
 def schema_outlives_the_upgrade(patch):
     """Keeps the old schema in force after the upgrade."""
     patch.setattr(Replicated, "upgrade", lambda self, version: setattr(self, "in_force", version))
@@ -54,7 +54,7 @@ def migration_repeated(patch):
 @broken(Named(f"{TESTS}::test_no_error_denies_an_attempt_that_is_in_doubt"))
 def last_attempt_decides(patch):
     """Reports the outcome of the last attempt as that of the call."""
-    patch.setattr(retry, "_in_doubt", lambda _what, last: last)
+    patch.setattr(retry, "indeterminate", lambda _what, last: last)
 
 
 @broken(Named(f"{TESTS}::test_a_failed_migration_changes_nothing_and_stops_no_server"))

@@ -104,10 +104,10 @@ class Seeds:
             row.break_rule(patch)
             for count in range(1, SEEDS_MAX + 1):
                 report = run(self.first + count - 1, **{"steps": STEPS, **self.options})
-                if report.violations:
-                    promise = report.violations[0].promise
-                    caught = re.search(self.promises, promise) is not None
-                    return Verdict(f"simulation: {promise}", caught, count)
+                # A run ends at its first violation, which may be another consequence of the fault.
+                promise = report.violations[0].promise if report.violations else ""
+                if promise and re.search(self.promises, promise):
+                    return Verdict(f"simulation: {promise}", caught=True, seeds=count)
         return Verdict(f"simulation: {self.promises}", caught=False, seeds=SEEDS_MAX)
 
 

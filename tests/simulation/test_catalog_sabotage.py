@@ -18,7 +18,7 @@ QUICK = (
     "subscribed_locally",
     "lock_taken_from_its_holder",
     "machine_looks_at_its_clock",
-    "origin_not_reported",
+    "pools_share_a_label",
     "session_expires_early",
 )
 

@@ -38,6 +38,7 @@ from quorum import (
 from quorum.batteries import Value
 from quorum.machine import session_snapshot
 from quorum.objects.object_snapshot import plain_fields
+from quorum.trio.releases import POLL_SECONDS
 from quorum.trio.retry import retry
 
 NAMES = ("ann", "bob", "cem")
@@ -255,6 +256,16 @@ async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster, autoj
     job = NewJob("second", NewKind.SLOW, 5)
     await (await cluster.start(New, "ann")).do(New.add, job, 2)
     assert [job, job] == await cluster.replicas["cem"].read(lambda it: it.jobs)
+
+
+async def test_new_commands_work_as_soon_as_the_upgrade_returns(cluster, autojump_clock):
+    """They do not wait until the leader records the new schema by itself."""
+    await cluster.start(New, "ann", "bob")
+    cem = await cluster.start(New, "cem")
+    await cem.server.upgrade(2)
+    began = trio.current_time()
+    await cem.do(New.clear)
+    assert trio.current_time() - began < POLL_SECONDS  # of the simulated clock
 
 
 @pytest.mark.usefixtures("one_old_server")

@@ -30,7 +30,9 @@ from catalog import (
 from catalog.extend import READ, WRITE, Answerer, Need, Part, Request, answers, request
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.features.services.queries import Nodes
+from catalog.store.write import Write
 from catalog.testing import open_cluster
+from quorum.machine.session_requests import command_request
 
 ROOT = "root"
 DENY = AccessConfig(enabled=True, default_policy="deny", initial_management=ROOT)
@@ -270,6 +272,10 @@ async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
             return
         while node.raft is None or not node.raft.is_leader:  # noqa: ASYNC110 - there is no event
             await trio.sleep(0.0005)
+        # `do` would first open a session, and so let the leader apply its log.
+        in_an_open_session = Write(Delete(), envelope=command_request(1, 1, 1, b""))
+        with pytest.raises(PermissionDenied):
+            await node.ask(in_an_open_session)
         with pytest.raises(PermissionDenied):
             await node.do(Delete())
         denied.append(node.name)
