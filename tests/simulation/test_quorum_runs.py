@@ -41,8 +41,19 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
     for event in (*events, *quieter):
         assert total.events[event], event
     assert total.commits > 1000
-    for what in ("superseded", "repeated", "repeated although answered", "session ended"):
+    for what in ("repeated", "repeated although answered", "session ended"):
         assert total.operations[what], what
+
+
+@pytest.mark.long
+def test_invariants_hold_when_commands_are_superseded():
+    """A cut-off leader must return while its clients still wait, which is rare in the sweep."""
+    total = Report()
+    for seed in range(1, 11):
+        total.add(run(seed, steps=400, faults=Faults(timed=("leader cut off",), interval=2.0)))
+
+    assert total.violations == [], str(total.violations[0])
+    assert total.operations["superseded"]
 
 
 @pytest.mark.long
