@@ -139,7 +139,7 @@ class Autopilot:
         if missing := lacks(request.features, self._required()):
             raise ValueError(
                 f"{request.name} lacks {missing}, which this cluster uses: start it with the same "
-                f"features and release as the other servers"
+                f"features and release as the other servers, or as a client agent"
             )
 
     @answers(RemovePeer)
