@@ -51,14 +51,15 @@ def test_dir_lists_the_names_that_are_not_yet_imported(monkeypatch):
 
 @pytest.mark.long
 def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
-    """Each command of the command line is such a client."""
+    """Each command of the command line is such a client. It shares only sessions with Raft."""
     program = "import sys, catalog; catalog.connect; print(*sys.modules)"
     line = [sys.executable, "-c", program]
 
     done = subprocess.run(line, capture_output=True, text=True, check=True)
 
     heavy = ("quorum.trio", "rumor.trio", "catalog.node.running", "catalog.node.server")
-    assert [] == [name for name in done.stdout.split() if name.startswith(heavy)]
+    sessions = {"quorum.trio", "quorum.trio.retry", "quorum.trio.session"}
+    assert sessions == {name for name in done.stdout.split() if name.startswith(heavy)}
 
 
 REPLICA_IN_MEMORY = """

@@ -40,6 +40,8 @@ from tests.simulation.raft.world.machines import Lists
 
 pytestmark = pytest.mark.long
 
+ROOT = Path(__file__).parents[3]
+MODULE = "tests.quorum.trio.test_kill"
 NAMES = ("a", "b", "c")
 CONFIG = Config(
     heartbeat=0.03,
@@ -119,7 +121,7 @@ class Node:
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the process on what its directory has."""
         self.process = await trio.lowlevel.open_process(
-            self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT
         )
         nursery.start_soon(self.listen, self.process)
 
@@ -258,7 +260,7 @@ async def play(directory: Path, random: Random) -> tuple[Run, dict[str, list[lis
     for name in NAMES:
         home = directory / name
         home.mkdir()
-        nodes[name] = Node(name, [sys.executable, __file__, name, str(home), addresses])
+        nodes[name] = Node(name, [sys.executable, "-m", MODULE, name, str(home), addresses])
     run = Run(nodes, random)
     async with trio.open_nursery() as nursery:
         try:
