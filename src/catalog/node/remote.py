@@ -26,6 +26,7 @@ from catalog.node.client import Registry
 from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import SocketConnections, open_connections
 from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
+from catalog.rpc.identity import OtherCluster
 from catalog.rpc.request import Answerer, Handler, Request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.write import Write
@@ -69,6 +70,8 @@ class RemoteRegistry(Registry):
         self._connections = connections
         self._address = home
         self._has_others = bool(others)
+        self._warned_of = ""
+        """The error about another cluster that was logged last."""
         self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
         watch = LeaderWatch(connections, lambda: self._servers)
         nursery.start_soon(watch.run)
@@ -95,7 +98,7 @@ class RemoteRegistry(Registry):
             try:
                 await self._learn_servers(self._home)
             except CatalogError as error:
-                log.info("the agent does not respond: %s", error)
+                self._log_absence(error)
                 self._list_at = -inf
                 if self._servers or self._has_others:  # the agent may be gone for good
                     with suppress(CatalogError):
@@ -104,6 +107,19 @@ class RemoteRegistry(Registry):
             else:
                 with trio.move_on_after(WATCH_SECONDS):
                     await self._connections.wait_end(self._address)
+
+    def _log_absence(self, error: CatalogError) -> None:
+        """Warn once of an agent that is back in another cluster, because waiting does not help."""
+        if isinstance(error.__cause__, OtherCluster) and str(error) != self._warned_of:
+            self._warned_of = str(error)
+            log.warning(
+                "%s. This program stays with its cluster, so its services are not registered at "
+                "this agent. Let the agent join that cluster again, or restart this program to "
+                "use the new one",
+                error,
+            )
+        else:
+            log.info("the agent does not respond: %s", error)
 
     async def _learn_servers(self, route: Forwarder) -> None:
         """Ask a server for its peers, which needs no permission, or another agent for members."""

@@ -1,6 +1,7 @@
 """`Registered` keeps its registration, whatever happens to the agent."""
 
 import asyncio
+import re
 import socket
 import threading
 from contextlib import asynccontextmanager, contextmanager
@@ -10,6 +11,8 @@ from attrs import evolve
 
 from catalog import AccessConfig, AgentConfig, Catalog, Service, TcpCheck, TtlCheck, blocking
 from catalog.balancer import Registered
+from catalog.features.local import LocalService
+from catalog.features.local.persistence import REGISTRATIONS
 from tests.catalog.balancer.conftest import event_loop, wait_until
 
 
@@ -72,13 +75,31 @@ def test_an_application_without_a_shutdown_stays_registered(agent, port):
     assert not agent.lookup("web").instances
 
 
-def test_the_registration_outlives_its_agent(port, unused_address):
-    """The new agent has lost everything."""
+def test_the_registration_outlives_its_agent(port, unused_address, tmp_path):
+    """The agent returns with its cluster, but has lost its registrations."""
     service = Service("web", address="127.0.0.1", port=port)
+    config = evolve(AgentConfig.dev(bind=unused_address), data_dir=tmp_path)
     with serving(Registered(nothing, service, agent=unused_address)):
         for _ in range(2):
-            with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
+            with blocking.open_catalog(config) as agent:
+                wait_until(lambda: agent.ask(LocalService(f"web-127.0.0.1-{port}")))
                 wait_until(lambda: agent.lookup("web").instances)
+            (tmp_path / REGISTRATIONS).unlink()
+
+
+def test_a_provider_says_that_its_agent_has_returned_as_another_cluster(
+    port, unused_address, caplog
+):
+    """So does `catalog agent --dev` at each start. The provider stays with its first cluster."""
+    service = Service("web", address="127.0.0.1", port=port)
+    with serving(Registered(nothing, service, agent=unused_address)):
+        with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
+            wait_until(lambda: agent.lookup("web").instances)
+        with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
+            warning = "WARNING .* belongs to the cluster with ID .* restart this program"
+            wait_until(lambda: re.search(warning, caplog.text))
+
+            assert not agent.lookup("web", healthy=False).instances
 
 
 def test_containers_with_the_same_port_are_different_instances(agent, port):
