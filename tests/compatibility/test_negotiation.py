@@ -87,8 +87,8 @@ def upgrade_client(monkeypatch, versions: Versions) -> None:
 def upgrade_server(monkeypatch, versions: Versions) -> None:
     perform = service.Service._perform
 
-    async def later_perform(self, request, connection):
-        result = await perform(self, request, connection)
+    async def later_perform(self, request, connection, number):
+        result = await perform(self, request, connection, number)
         return [*versions, *result[2:], ADDITIONS] if request[0] == "hello" else result
 
     monkeypatch.setattr(service.Service, "_perform", later_perform)
