@@ -33,7 +33,17 @@ def gossip_without_a_cluster_id(patch):
 @broken(Named(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
 def called_into_another_cluster(patch):
     """An empty agent belongs to the first cluster that calls its name and address."""
-    patch.setattr("rumor.trio.agent.Agent.ignoring_calls", nullcontext)
+    patch.setattr("rumor.trio.agent.Agent.ignoring_calls", lambda *_: nullcontext())
+
+
+@broken(Named(IDENTITY + "test_a_founder_ignores_the_cluster_of_its_predecessor"))
+def called_after_the_join(patch):
+    """An agent takes calls once it has joined, although it knows no cluster ID."""
+
+    async def take_calls(*_, task_status):
+        task_status.started()
+
+    patch.setattr("catalog.cluster.membership.learn_cluster_id", take_calls)
 
 
 @broken(Named(IDENTITY + "test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor"))

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
 
 import rumor
+from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import Info
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
@@ -85,6 +87,30 @@ async def join_cluster(
             log.info("no agent answers yet at %s; trying again (%s)", where, problem)
         is_logged = True
         await trio.sleep(RETRY_SECONDS)
+
+
+async def learn_cluster_id(
+    gossip: rumor.Agent,
+    agents: KnownAgents,
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Ignore the calls of all clusters until this agent knows the ID of its own.
+
+    A caller may mean a former member of another cluster, which had this name and address. Or it is
+    a fellow member that has just learned the ID. So each call makes this agent ask its fellows.
+    """
+    called = trio.Event()
+    with gossip.ignoring_calls(lambda: called.set()):  # noqa: PLW0108 - the event is replaced
+        task_status.started()
+        while not agents.identity.id:
+            await called.wait()
+            called = trio.Event()
+            others = [one for one in agents.known.values() if one.alive and one is not agents.me]
+            asked = [one for one in others if one.server] or others
+            with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
+                await gossip.rejoin({one.name: one.address for one in asked})
+            await trio.sleep(RETRY_SECONDS)
 
 
 async def other_cluster(

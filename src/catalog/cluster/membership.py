@@ -35,7 +35,7 @@ from catalog.cluster.bootstrap_task import (
     wait_removed,
 )
 from catalog.cluster.data_directory import DataDirectory
-from catalog.cluster.join import join_cluster, other_cluster
+from catalog.cluster.join import join_cluster, learn_cluster_id, other_cluster
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import AgentMetadata
@@ -103,6 +103,8 @@ class Membership:
                 config, gossip, connections, discover, was_member=was_member
             )
             self.agents.read()
+        if (config.join or discover) and config.bootstrap_expect != 1:  # others depend on calls
+            await self._nursery.start(learn_cluster_id, gossip, self.agents)
         await self._nursery.start(self._remembered.run, gossip, self.agents)
         await self.unique_name.check()
         self.agents.read()

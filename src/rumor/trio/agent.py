@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from types import MappingProxyType
 
@@ -119,16 +119,17 @@ class Agent(Driver):
         self._datagrams.wire.set_cluster_id(cluster_id)
 
     @contextmanager
-    def ignoring_calls(self) -> Iterator[None]:
+    def ignoring_calls(self, notify: Callable[[], None] = lambda: None) -> Iterator[None]:
         """In this block, learn a cluster ID only by a join, not from those who call by name.
 
         They may mean a former member of their own cluster, which had this name and address.
+        `notify` is called for each call that is ignored.
         """
-        self._datagrams.wire.takes_calls = False
+        self._datagrams.wire.on_ignored_call = notify
         try:
             yield
         finally:
-            self._datagrams.wire.takes_calls = True
+            self._datagrams.wire.on_ignored_call = None
 
     async def leave(self) -> None:
         """Leave the cluster, and wait until some members know it, or for ``leave_timeout``.

@@ -32,7 +32,7 @@ other exception than :class:`~rumor.errors.ProtocolError`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from types import MappingProxyType
@@ -119,8 +119,8 @@ class Wire:
         self._head = _VERSION + self._mine
         self._any_member = self._label("")
         self._mark = b""
-        self.takes_calls = True
-        """False: while it has no cluster ID, it refuses all that one with an ID sends by name."""
+        self.on_ignored_call: Callable[[], None] | None = None
+        """If set, a member without a cluster ID refuses all that one with an ID sends by name."""
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Mark all that is written from now on with this ID, and refuse other marks."""
@@ -167,7 +167,8 @@ class Wire:
         if not data.startswith(self._mark):
             raise ForeignCluster("sent by a cluster with another ID")
         data = data[MARK_BYTES:]
-        if not (self.takes_calls or self._mark) and data[1 : 1 + LABEL_BYTES] == self._mine:
+        if self.on_ignored_call and not self._mark and data[1 : 1 + LABEL_BYTES] == self._mine:
+            self.on_ignored_call()
             raise ForeignCluster("sent to a former member with this name and address")
         return data
 

@@ -126,6 +126,24 @@ async def test_a_new_agent_ignores_the_cluster_of_its_predecessor(agents, nurser
 
 
 @pytest.mark.long
+async def test_a_founder_ignores_the_cluster_of_its_predecessor(agents):
+    """It has joined, and waits for the other founder. An early client agent learns their ID."""
+    other = await agents.start("other", **SOLE)
+    await other.put("owner", b"other")
+    address = (await agents.start("s1", join=[other.address])).address
+    await agents.crash("s1")
+    founder = {"server": True, "bootstrap_expect": 2, "join": [address]}
+    await agents.start("s1", bind=address, **founder)
+    agent = await agents.start("c", join=[address])
+    await trio.sleep(2)  # the other cluster probes its member meanwhile
+    assert ["c", "s1"] == [member.name for member in await agent.members()]
+
+    await agents.start("s2", **founder)
+    await agent.put("owner", b"ours")
+    assert b"other" == (await other.get("owner")).value
+
+
+@pytest.mark.long
 async def test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor(
     agents, eventually, monkeypatch
 ):
