@@ -7,16 +7,21 @@ and both acknowledge writes.
 So a server that is to bootstrap a cluster of N servers takes three steps. It saves each one before
 it publishes it by gossip:
 
-1. It waits until gossip shows exactly N servers of its data centre that expect N servers. Then it
-   *locks* this set of names, and never locks another one.
+1. It waits until gossip shows exactly N servers of its data centre that expect N servers. It
+   *proposes* this set of names, and replaces the proposal whenever gossip shows another such set.
+   Once all members propose its set (or one has locked it), it *locks* the set, and never another.
 2. It publishes a digest of the set, and waits until all members of the set have published the same
    one (or one of them has reached step 3). It does without members that have failed meanwhile, if
    the others are a majority.
 3. A majority has locked the set for good. The set is *agreed*, and Raft starts with it.
 
-If two servers lock different sets, neither set is agreed. No cluster starts then, and the log says
-what to do. A server that lacks a feature of another one is not counted in step 1, because it could
-not apply the entries of that feature.
+A proposal can be given up safely, because steps 2 and 3 count only locks: it merely delays a lock.
+It keeps a server from locking a set with a member that has just died, or that sees other servers.
+A lock is never given up, because a server that seems to have failed may have counted it.
+
+If two servers still lock different sets, each waits for the other. No cluster starts then, and the
+log says what to do. A server that lacks a feature of another one is not counted in step 1, because
+it could not apply the entries of that feature.
 
 Raft does the rest (`quorum.core.extensions.identity`). It gives the cluster its ID, and tells a
 server that has lost its disk from the one that had its name before.
@@ -54,12 +59,17 @@ class BootstrapState:
     """Raft's ID of the cluster of its data, for the time before Raft runs."""
     founders: dict[str, str] = field(factory=dict, hash=False)
     """The addresses of other servers that would bootstrap alone if they lost their disks."""
+    proposal: tuple[str, ...] = ()
+    """The set that it proposes, sorted; empty: none yet, or it has locked a set."""
 
     @property
     def digest(self) -> str:
-        """Stands for the locked set in gossip; empty: there is none."""
-        text = json.dumps(self.voters)
-        return hashlib.sha256(text.encode()).hexdigest()[:16] if self.voters else ""
+        """Stands for the locked set in gossip, or after a "?" for the proposed one; or is empty."""
+        return f"?{_digest(self.proposal)}" if self.proposal else _digest(self.voters)
+
+
+def _digest(names: tuple[str, ...]) -> str:
+    return hashlib.sha256(json.dumps(names).encode()).hexdigest()[:16] if names else ""
 
 
 @frozen
@@ -98,16 +108,11 @@ def advance(
         return state, None
     me = state.name
     if cluster_id:
-        return evolve(state, voters=()), _join(me, cluster_id, by_name)
+        return evolve(state, voters=(), proposal=()), _join(me, cluster_id, by_name)
     if not state.voters:
-        servers = [one for one in by_name if one.alive]
-        locked, waits = _lock(state, expect, servers)
+        state, waits = _lock(state, expect, by_name)
         if waits is not None:
             return state, waits
-        for one in servers:
-            if one.metadata.agreed and one.metadata.digest != locked.digest:
-                return state, Pending(f"{me} waits for the cluster that {one.name} is starting")
-        state = locked
     if expects_call and len(state.voters) == 1:
         return state, Pending(
             f"{me} has no data, and starts a new cluster once no server of a former one calls it"
@@ -132,11 +137,30 @@ def _join(me: str, cluster_id: str, known: list[KnownAgent]) -> Pending:
 
 
 def _lock(
-    state: BootstrapState, expect: int, servers: list[KnownAgent]
+    state: BootstrapState, expect: int, known: list[KnownAgent]
 ) -> tuple[BootstrapState, Pending | None]:
-    """Lock the set of initial voters (step 1)."""
+    """Propose a set of initial voters, and lock it once its members want the same (step 1)."""
     me = state.name
-    unlike = [one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)]
+    digests = {one.name: one.metadata.digest for one in known if one.name != me}
+    if not (state.proposal and _digest(state.proposal) in digests.values()):
+        state, waits = _propose(state, expect, [one for one in known if one.alive])
+        if waits is not None:
+            return state, waits
+    missing = [name for name in state.proposal if name != me and digests.get(name) != state.digest]
+    if missing and _digest(state.proposal) not in digests.values():
+        return state, Pending(
+            f"{me} waits until {', '.join(missing)} see the same servers: "
+            f"{', '.join(state.proposal)}"
+        )
+    return evolve(state, voters=state.proposal, proposal=()), None
+
+
+def _propose(
+    state: BootstrapState, expect: int, living: list[KnownAgent]
+) -> tuple[BootstrapState, Pending | None]:
+    """Propose the living servers, if they are the expected ones."""
+    me = state.name
+    unlike = [one for one in living if one.name != me and one.metadata.expect not in (expect, 0)]
     if not expect:
         return state, Pending(
             f"{me} waits for a cluster to join: bootstrap_expect is 0, and no known server "
@@ -148,7 +172,7 @@ def _lock(
             f"{unlike[0].metadata.expect}: start all of them with the same bootstrap_expect",
             problem=True,
         )
-    servers = [one for one in servers if one.metadata.expect]
+    servers = [one for one in living if one.metadata.expect]
     needed = {name: 1 for one in servers for name in one.metadata.features}
     lacking = {one.name: text for one in servers if (text := lacks(one.metadata.features, needed))}
     servers = [one for one in servers if one.name not in lacking]
@@ -169,7 +193,11 @@ def _lock(
     if len(servers) < expect:
         missing = expect - len(servers)
         return state, Pending(f"{me} waits for {missing} more servers; here are: {names}")
-    return evolve(state, voters=tuple(one.name for one in servers)), None
+    proposal = tuple(one.name for one in servers)
+    for one in living:
+        if one.metadata.agreed and one.metadata.digest != _digest(proposal):
+            return state, Pending(f"{me} waits for the cluster that {one.name} is starting")
+    return evolve(state, proposal=proposal), None
 
 
 def _agree(state: BootstrapState, known: list[KnownAgent]) -> tuple[BootstrapState, Pending | None]:

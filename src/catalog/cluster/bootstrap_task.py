@@ -87,7 +87,7 @@ class BootstrapTask:
             )
             if state == home.state:
                 return waits
-            await self._save(voters=state.voters, agreed=state.agreed)
+            await self._save(proposal=state.proposal, voters=state.voters, agreed=state.agreed)
             if names := ", ".join(state.voters):
                 step = "have agreed" if state.agreed else "are chosen"
                 log.info("%s: the initial voters %s %s", config.name, names, step)

@@ -41,7 +41,7 @@ class AgentMetadata:
     cluster_id: str = ""
     """Raft's ID of the agent's cluster, for a server that of its data; empty: it knows none."""
     digest: str = ""
-    """The set of initial voters to which the server is committed; empty if it is to none."""
+    """The set of initial voters that the server proposes or has locked; empty: there is none."""
     agreed: bool = False
     """True if the server takes part in Raft."""
     wan: str = ""

@@ -31,9 +31,16 @@ def fresh(*names: str) -> list[BootstrapState]:
     return [BootstrapState(name, "c") for name in names]
 
 
-def test_three_servers_bootstrap_in_two_rounds():
-    """First each locks on the set, then each sees that all have; the marks are equal."""
-    servers = fresh("a", "b", "c")
+def proposing(*names: str) -> list[BootstrapState]:
+    """Servers that have seen each other, and propose this set."""
+    servers = fresh(*names)
+    return [advance(one, len(names), map(known, servers))[0] for one in servers]
+
+
+def test_three_servers_bootstrap_in_three_rounds():
+    """Each proposes the set, then locks it, then sees that all have; the marks are equal."""
+    servers = proposing("a", "b", "c")
+    assert [()] * 3 == [one.voters for one in servers]
     seen = [known(one) for one in servers]
     locked = [advance(one, 3, seen)[0] for one in servers]
     assert [False] * 3 == [one.agreed for one in locked]
@@ -139,9 +146,9 @@ def test_a_server_that_only_joins_is_not_counted():
 
 def test_a_lock_is_for_ever():
     """Later servers neither change the locked set nor confirm it."""
-    a, b, c, d = fresh("a", "b", "c", "d")
+    a, b, c = proposing("a", "b", "c")
     locked, _ = advance(a, 3, [known(a), known(b), known(c)])
-    other, _ = advance(d, 3, [known(b), known(c), known(d)])
+    other = BootstrapState("d", "c", voters=("b", "c", "d"))
 
     again, waits = advance(locked, 3, [known(locked), known(b), known(evolve(other, agreed=True))])
 
@@ -152,7 +159,7 @@ def test_a_lock_is_for_ever():
 
 def test_one_witness_is_enough():
     """A voter that missed the agreement learns of it from any other voter."""
-    servers = fresh("a", "b", "c")
+    servers = proposing("a", "b", "c")
     seen = [known(one) for one in servers]
     a, b, _ = (advance(one, 3, seen)[0] for one in servers)
 
@@ -164,16 +171,39 @@ def test_one_witness_is_enough():
 
 def test_a_founder_that_returns_empty_confirms_the_same_set():
     """Raft tells its disks apart."""
-    servers = fresh("a", "b", "c")
+    servers = proposing("a", "b", "c")
     a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
+    (empty,) = fresh("c")
 
-    assert advance(servers[2], 3, [known(a), known(b), known(servers[2])])[0].agreed
+    assert advance(empty, 3, [known(a), known(b), known(empty)])[0].agreed
+
+
+def test_a_proposal_with_a_dead_server_is_given_up():
+    """`b` was replaced by `d`, which `a` met before it met `c`, or knew that `b` had failed."""
+    a, b, _ = proposing("a", "b", "d")
+    _, c, d = proposing("a", "c", "d")
+    a, _ = advance(a, 3, map(known, (a, b, d)))
+    assert not a.voters
+
+    failed = evolve(known(b), health=MemberHealth.FAILED)
+    a, _ = advance(a, 3, [known(a), failed, known(c), known(d)])
+    assert ("a", "c", "d") == a.voters
+
+
+def test_a_proposal_that_another_server_has_locked_is_kept():
+    """That server cannot follow to another set."""
+    a, b, c = proposing("a", "b", "c")
+    a, _ = advance(a, 3, map(known, (a, b, c)))
+    failed = evolve(known(b), health=MemberHealth.FAILED)
+
+    c, _ = advance(c, 3, [known(a), failed, known(c), *map(known, fresh("d"))])
+    assert (a.voters, True) == (c.voters, c.agreed)
 
 
 @pytest.mark.parametrize(("failed", "agreed"), [("", False), ("c", True), ("bc", False)])
 def test_only_a_majority_does_without_a_failed_founder(failed, agreed):
     """A founder that is alive is awaited: it may have locked another set."""
-    servers = fresh("a", "b", "c")
+    servers = proposing("a", "b", "c")
     a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
     seen = [
         evolve(one, health=MemberHealth.FAILED) if one.name in failed else one
@@ -221,5 +251,5 @@ def test_a_server_that_lacks_a_feature_is_not_counted():
         assert "c lacks the feature 'gpus'" in waits.text
 
     seen.append(known(d, kv=1, gpus=1))
-    assert ("a", "b", "d") == advance(a, 3, seen)[0].voters
+    assert ("a", "b", "d") == advance(a, 3, seen)[0].proposal
     assert c == advance(c, 3, seen)[0]
