@@ -8,7 +8,7 @@ from typing import Any
 from attrs import define, field
 
 import quorum
-from tests.test_docs_registries import free_ports
+from quorum.bench.cluster import free_ports
 
 
 @define
