@@ -47,6 +47,7 @@ def main() -> int:
         return 2
     sys.argv[0] = f"python -m benchmarks {name}"
     status = 0
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # tidy up too
     try:
         importlib.import_module(f"benchmarks.{name}").main(arguments)

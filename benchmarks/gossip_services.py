@@ -14,6 +14,7 @@ import gc
 import json
 import logging
 import multiprocessing
+import signal
 import time
 from collections.abc import Sequence
 from itertools import count
@@ -40,6 +41,7 @@ def service(number: int, port: int) -> Service:
 
 async def serve(name: str, join: list[str], pipe: Connection) -> None:
     """Run one agent. A pair from the pipe is a change; `None` asks for the agent's state."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the fork has inherited the parent's handler
     last = 0.0
 
     async def observe(agent: Agent) -> None:

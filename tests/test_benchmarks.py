@@ -41,6 +41,16 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
 
 
 @pytest.mark.long
+def test_a_benchmark_that_forks_ends_quietly_as_a_background_job():
+    """A shell starts such a job with SIGINT ignored."""
+    line = ["sh", "-c", 'trap "" INT; exec "$0" -m benchmarks gossip_services --quick']
+    line += [sys.executable]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120, check=True)
+
+    assert "Traceback" not in done.stderr
+
+
+@pytest.mark.long
 def test_the_floor_serves_all_workloads_of_the_comparison():
     """It is measured like a peer."""
     line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
