@@ -84,7 +84,11 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
     assert 42 == await servers.replicas["d"].read(Counter.get)
     async with catalog.connect(servers.addresses["d"]) as operator:
         assert ["b", "c", "d"] == [one.name for one in (await operator.ask(Peers())).peers]
-        assert 3 == len((await operator.ask(Health())).servers)
+
+        async def has_three_servers() -> bool:  # the fourth is listed until gossip has lost it
+            return 3 == len((await operator.ask(Health())).servers)
+
+        await eventually(has_three_servers)
         assert 4 == len(await operator.members())
         assert "running" == (await operator.info())["state"]
 

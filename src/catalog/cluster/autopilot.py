@@ -4,13 +4,14 @@ Raft can change its configuration, and leaves open when to do so. Here the leade
 rules of Consul's autopilot, from what gossip and Raft know about each server. It makes one change
 at a time, and each is safe by itself (joint consensus):
 
-* A server of the cluster that is not in the configuration becomes a *learner*: it receives the log
-  and does not vote (thesis 4.2.1). One that lacks a feature of the cluster is neither added nor
-  promoted.
+* A server of the cluster that responds, and is not in the configuration, becomes a *learner*: it
+  receives the log and does not vote (thesis 4.2.1). One that lacks a feature of the cluster is
+  neither added nor promoted.
 * A learner that has been *healthy* for some time becomes a voter. Each server says itself whether
   it is healthy, by the rules of `quorum.health`.
 * If a voter is silent at that time, the new one takes its place, in the same change. A lost voter
-  is never removed otherwise: the quorum would shrink with each failure.
+  is never removed otherwise: the quorum would shrink with each failure. So the promotion waits
+  until each voter is silent, or has answered since the learner became healthy.
 * A server that has *left* is removed at once, and so is a learner that gossip has lost.
 
 A voter that returns with an empty disk needs no change: Raft sends it the state, and then counts
@@ -52,13 +53,17 @@ class ServerState:
     """Seconds for which it has been healthy without interruption."""
     silent: bool = False
     """True for a voter that does not answer the leader."""
+    contact: float = 0.0
+    """Seconds since its last answer to the leader."""
+    responds: bool = True
+    """False if it has not answered the question for its health. Gossip notices a failure later."""
     lacks: str = ""
     """The features of the cluster that the server does not support, as a text; empty: none."""
 
     @property
     def eligible(self) -> bool:
         """True if the server may become a learner, or a voter once it is stable."""
-        return self.status is GossipStatus.ALIVE and not self.lacks
+        return self.status is GossipStatus.ALIVE and self.responds and not self.lacks
 
 
 @define
@@ -152,9 +157,11 @@ def _promote(
     may_exchange = config.remove_lost and len(members.voters) >= config.voters_min
     lost = [name for name in members.voters if may_exchange and states[name].silent]
     lost.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)  # failed ones first
+    contacts = [states[name].contact for name in members.voters if not states[name].silent]
+    stable_min = max([config.stable_seconds, *contacts])
     for name in members.learners:
         one = states[name]
-        if not (one.eligible and one.healthy and one.stable >= config.stable_seconds):
+        if not (one.eligible and one.healthy and one.stable >= stable_min):
             continue
         promoted = evolve(without(members, name), voters=[*members.voters, name])
         why = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"

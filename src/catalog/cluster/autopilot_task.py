@@ -58,6 +58,7 @@ READY_SECONDS_MAX = 2.0
 """Limit for a server's answer to `Ready`."""
 OBSTACLES_SECONDS = 5.0
 """Interval at which a server looks for a lasting reason why it has no leader."""
+NO_RESPONSE = "does not respond"
 
 
 @define(eq=False)
@@ -305,23 +306,23 @@ class Autopilot:
         status = GossipStatus.ALIVE if name == self._server.id else self._status(name)
         match status:
             case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
-                return "does not respond" if name in self._server.statistics().silent else ""
+                return NO_RESPONSE if name in self._server.statistics().silent else ""
             case GossipStatus.LEFT:
                 return "has left"
             case _:
-                return "has lost its data" if self._is_alive(name) else "does not respond"
+                return "has lost its data" if self._is_alive(name) else NO_RESPONSE
 
     # Measuring and deciding.
 
     async def _converge(self) -> float:
         """Make one change after the other until no more is needed; return when to look again."""
         while self._server.is_leader:
-            await self._measure()
+            problems = await self._measure()
             async with self._changing:
                 self._check_features()
                 decision = decide(
                     self._members,
-                    self._states(),
+                    self._states(problems),
                     self._config(),
                     leader=self._server.id,
                 )
@@ -361,7 +362,7 @@ class Autopilot:
         address = self._servers[name].address
         with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
             return await self._connections.call(address, Ready(name), timeout=READY_SECONDS_MAX)
-        return "does not respond"
+        return NO_RESPONSE
 
     def _check_features(self) -> None:
         """Note which servers lack a feature of the cluster, and report each of them once."""
@@ -375,14 +376,17 @@ class Autopilot:
             log.error("autopilot: %s lacks %s, which this cluster uses", name, missing)
         self._lacking = lacking
 
-    def _states(self) -> dict[str, ServerState]:
+    def _states(self, problems: Mapping[str, str]) -> dict[str, ServerState]:
         now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
+        contacts = dict(statistics.contacts)
         return {
             name: ServerState(
                 self._status(name),
                 healthy=tracker.healthy(name),
                 stable=tracker.stable(name, now=now),
                 silent=name in statistics.silent,
+                contact=now - contacts.get(name, now),
+                responds=problems.get(name) != NO_RESPONSE,
                 lacks=self._lacking.get(name, ""),
             )
             for name in sorted({*statistics.members.everyone, *self._servers})

@@ -74,6 +74,10 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         ("abcde", "f", {**FIVE, "d": SILENT, "e": LOST, "f": WELL}, ("abcdf", "")),
         ("abc", "d", {**THREE, "d": LOST}, ("abc", "")),
         ("abc", "d", {**THREE, "d": UNKNOWN}, ("abc", "")),
+        # A voter that is not silent yet may be lost, and one that was exchanged does not return.
+        ("abc", "d", {**THREE, "c": evolve(ILL, contact=100.1), "d": WELL}, None),
+        ("abc", "d", {**THREE, "c": evolve(SILENT, contact=100.1), "d": WELL}, ("abd", "")),
+        ("abd", "", {**THREE, "c": evolve(ILL, responds=False), "d": WELL}, None),
         # Not while too few of the rest are healthy.
         ("abcde", "f", {**FIVE, "b": ILL, "c": ILL, "d": ILL, "e": LOST, "f": WELL}, None),
     ],
