@@ -230,6 +230,7 @@ def names_of(rows: list[Any]) -> list[str]:
 
 
 @both
+@pytest.mark.long
 @pytest.mark.parametrize("change", ALLOWED.values(), ids=ALLOWED)
 async def test_an_addition_works_once_all_servers_have_it(autojump_clock, caplog, package, change):
     """It needs no mark and no version, stops no old server, and ends no old client."""

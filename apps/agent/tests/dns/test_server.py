@@ -32,8 +32,8 @@ from quorumkit.system import IP_PKTINFO
 
 
 @pytest.fixture
-async def agent():
-    """A server that is the leader."""
+async def agent(eventually):
+    """A server that is the leader, and has registered itself."""
     config = AgentConfig(
         "n1",
         server=True,
@@ -42,7 +42,12 @@ async def agent():
         raft=Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0),
     )
     async with open_agent(config) as agent:
+
+        async def is_registered() -> bool:
+            return bool((await agent.lookup("consul")).instances)
+
         await agent.wait_leader()
+        await eventually(is_registered)
         yield agent
 
 
