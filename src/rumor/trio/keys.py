@@ -4,7 +4,8 @@ Each operation is a query (:mod:`rumor.core.queries`), so it is encrypted with t
 each member reports its result. A rotation takes three operations, each finished on all members
 before the next begins: *install* the new key, *use* it, and *remove* the old one. Before `use` and
 `remove` the keys of all members are listed: an operation that would lock one out is not sent. Nor
-is it while a member counts as failed, because that one may only be cut off, with the old key.
+is it while any member counts another as failed, because that one may only be cut off, with the old
+key. All members are asked for this, since a newcomer does not learn of earlier failures.
 
 An answer is the members' keys by their fingerprints, the primary one first, and an error if there
 was one::
@@ -45,6 +46,8 @@ NAMES_BYTES_MAX: Final = 400
 ERROR_BYTES_MAX: Final = 200
 
 LIST, INSTALL, USE, REMOVE = b"l", b"i", b"u", b"r"
+CHECK = b"c"
+"""Like `LIST`, but it fails at a member that counts another as failed."""
 
 
 @frozen
@@ -167,7 +170,9 @@ class ClusterKeys:
 
     def _obey(self, query: Query) -> None:
         order, key = query.payload[:1], query.payload[1:]
-        if order == LIST:
+        if order == CHECK and (failed := self._failed()):
+            raise ConfigError(f"it counts {', '.join(failed)} as failed")
+        if order in (LIST, CHECK):
             return
         if self._last is not None and query.key < self._last:
             raise ConfigError("a later order came first; nothing was changed")
@@ -199,15 +204,15 @@ class ClusterKeys:
 
     async def _list_before(self, step: str, *, force: bool) -> KeyReport:
         """Return the keys of all members, or refuse the step if those of one are unknown."""
-        held = _checked(step, await self.list(), "nothing was changed")
-        if not force and (failed := tuple(self._failed())):
+        report = await self._order(LIST if force else CHECK)
+        if report.failed:
             raise KeysIncomplete(
-                f"{step}: {', '.join(failed)} failed, and might be cut off for good if still "
-                "running; nothing was changed. Repeat the call when they have returned or were "
-                "dismissed, or with `force`",
-                KeyReport(held.held, failed),
+                f"{step}: {report}; nothing was changed. A failed member that still runs would be "
+                "cut off for good. Repeat the call when it has returned, or was dismissed at a "
+                "member that knows it, or with `force`",
+                report,
             )
-        return held
+        return _checked(step, report, "nothing was changed")
 
     async def _order(self, order: bytes, key: bytes = b"") -> KeyReport:
         """Send an operation to all members, and again to those that do not answer."""

@@ -269,9 +269,9 @@ async def test_a_rotation_waits_for_a_failed_member(autojump_clock: Clock, way: 
     async with cluster(rings, network.open_port) as agents:
         network.cut([agents[2].address])
         await trio.sleep(30)
-        with pytest.raises(KeysIncomplete, match=r"use: n2 failed.*nothing was changed"):
+        with pytest.raises(KeysIncomplete, match=r"use: .*n2 as failed; nothing was changed"):
             await agents[0].keys.rotate(NEW)
-        with pytest.raises(KeysIncomplete, match="remove: n2 failed"):
+        with pytest.raises(KeysIncomplete, match=r"remove: .*n2 as failed"):
             await agents[0].keys.remove(NEW)
         if way == "return":
             network.heal()
@@ -281,3 +281,23 @@ async def test_a_rotation_waits_for_a_failed_member(autojump_clock: Clock, way: 
         await agents[0].keys.rotate(NEW, force=way == "force")
 
         assert [ring.keys for ring in rings] == [(NEW,), (NEW,), (NEW if way == "return" else OLD,)]
+
+
+async def test_a_newcomer_does_not_lock_out_a_member_that_failed_before_it_joined(
+    autojump_clock: Clock,
+) -> None:
+    """Only the others know of that member."""
+    network, rings = MemoryNetwork(), [Keyring(OLD) for _ in range(2)]
+    async with cluster(rings, network.open_port) as (ann, bob):
+        network.cut([bob.address])
+        await trio.sleep(60)
+        async with open_agent("cem", open_port=network.open_port, keyring=Keyring(OLD)) as cem:
+            await cem.join([ann.address])
+            await trio.sleep(5)
+            with pytest.raises(KeysIncomplete, match="n0 could not: it counts n1 as failed"):
+                await cem.keys.rotate(NEW)
+            network.heal()
+            await trio.sleep(15)
+            await cem.keys.rotate(NEW)
+
+        assert [ring.keys for ring in rings] == [(NEW,), (NEW,)]
