@@ -280,7 +280,7 @@ class Agent(Driver):
         The subscription begins with the present members, conflicts, records and the user events
         that are remembered, also those from before this agent joined. If the agent has missed user
         events since its start or its snapshot, :class:`~rumor.EventsLost` follows, unless a
-        subscription that has ended has read of the loss. With ``records=False`` it has no
+        subscription that has ended has read of all losses. With ``records=False`` it has no
         :class:`~rumor.RecordChanged` events.
         """
         self._check_open(left_is_fine=True)

@@ -59,6 +59,11 @@ class Subscription:
         self._closed = True
         self._changed.set()
 
+    def _has_reported_all_losses(self) -> bool:
+        """Return true if the subscriber has read of a loss, and no further one waits for it."""
+        is_waiting = self._lost or any(isinstance(event, EventsLost) for event in self._events)
+        return self._has_reported_loss and not is_waiting
+
     def __aiter__(self) -> Self:
         return self
 
@@ -92,7 +97,7 @@ class Publisher:
     """Seconds after which a conflict ends unless it is reported again."""
     lost: int = 0
     """The number of user events that the agent has missed. Later subscribers are told, until one
-    that has read of a loss ends: a program may answer a loss with a new subscription."""
+    that has read of all losses ends: a program may answer a loss with a new subscription."""
     _subscriptions: dict[Subscription, bool] = field(factory=dict)
     """True for those that receive changes of records."""
     _conflicts: dict[Name, tuple[float, Conflicted[Member]]] = field(factory=dict)
@@ -116,7 +121,7 @@ class Publisher:
             yield subscription
         finally:
             del self._subscriptions[subscription]
-            if subscription._has_reported_loss:  # noqa: SLF001  # not for users
+            if subscription._has_reported_all_losses():  # noqa: SLF001  # not for users
                 self.lost = 0
 
     def notify(self, notification: Notification) -> None:

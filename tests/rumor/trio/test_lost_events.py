@@ -226,3 +226,31 @@ async def test_a_program_that_subscribes_again_after_a_loss_is_not_told_again(au
                         losses += [event.count] if isinstance(event, EventsLost) else []
 
         assert losses == [4]
+
+
+@pytest.mark.parametrize("unread", [0, 2_000], ids=["in the queue", "beyond the queue"])
+async def test_a_second_loss_that_was_not_read_is_told_to_the_next_subscription(
+    autojump_clock, unread
+):
+    """To have read of the first loss says nothing about the second."""
+    async with open_cluster() as cluster:
+        ann, bob = await cluster.boot(2, config=SMALL)
+
+        async def lose_events() -> None:
+            cluster.network.cut([bob.agent.address])
+            await send(ann, 20)
+            cluster.network.heal()
+            await trio.sleep(15)
+
+        await lose_events()
+        async with bob.agent.subscribe() as events:
+            while not isinstance(await anext(events), EventsLost):
+                pass
+            for number in range(unread):
+                await bob.agent.publish("key", b"%d" % number)
+            await lose_events()
+
+        async with bob.agent.subscribe() as events:
+            with trio.fail_after(1):
+                while not isinstance(await anext(events), EventsLost):
+                    pass
