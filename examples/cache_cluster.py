@@ -3,7 +3,8 @@
 Each key belongs to one living member, which caches it. A writer changes the database, and then
 tells all members, because they may disagree about the owner for a moment. A member that cannot know
 which keys have changed empties its cache. So it is stale only while it is cut off, and for a few
-seconds after that.
+seconds after that. One case remains, so let real values expire too: a writer that is cut off takes
+its last invalidations with it if it crashes, and does not return as a member that the others know.
 
 The members run in one process on a network in memory, so that the example can cut one off. Leave
 out `open_port` and give each a `bind` address to run them on machines.
