@@ -103,6 +103,8 @@ class Run:
             end = self._cancelled_as if self._working[task].cancelled_caught else "completed"
         except* self.expected as errors:
             self.interruption = first_error(errors)
+            if hidden := _hidden_assertion(errors):
+                self.fail(f"Workload: {describe(hidden)}", hidden)
         except* Exception as errors:  # noqa: BLE001 - whatever a workload raises is a finding
             error = first_error(errors)
             self.fail(f"Workload: {describe(error)}", error)
@@ -133,6 +135,14 @@ class Run:
         await trio.testing.wait_all_tasks_blocked()
 
 
+def _hidden_assertion(error: BaseException | None) -> AssertionError | None:
+    """Return the failed assertion that this error has replaced, as one in a `finally` does."""
+    if error is None or isinstance(error, AssertionError):
+        return error
+    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else (error.__context__,)
+    return next(filter(None, map(_hidden_assertion, inner)), None)
+
+
 def started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
     """Call a workload; raise `TypeError` if it is not async."""
     result = work()
@@ -153,8 +163,11 @@ async def objection(check: Callable[..., object], *subjects: object) -> Exceptio
 
 def require_not_false(check: Callable[..., object], result: object) -> None:
     """Raise `AssertionError` for a check that has returned False instead of raising."""
+    name = getattr(check, "__name__", check)
     if result is False:
-        raise AssertionError(f"{getattr(check, '__name__', check)} returned False")
+        raise AssertionError(f"{name} returned False")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(f"{name} returned a generator, which checks nothing: use `all` or `assert`")
 
 
 def describe(error: BaseException) -> str:

@@ -165,6 +165,27 @@ def test_an_error_of_the_package_that_no_fault_causes_is_not_expected(simulator,
     assert said.startswith(f"seed 0: Workload: {error.__name__} in throw")
 
 
+def test_an_expected_error_in_a_cleanup_hides_no_failed_assertion(simulate):
+    """A wrong result and a failing `finally` tend to come together, during a fault."""
+    calls = count()
+
+    async def work():
+        if next(calls) == 0:
+            try:
+                raise AssertionError("mine")
+            finally:
+                await throw(EXPECTED[simulate.func]("a fault"))
+
+    assert "Workload: AssertionError in work" in failure_of(simulate, work)
+
+
+def test_an_outcome_that_is_a_generator_does_not_pass(simulate):
+    """Its checks would never run."""
+    said = failure_of(simulate, rest, outcome=lambda *states: (not one for one in states))
+
+    assert "returned a generator" in said
+
+
 def test_a_failure_of_pytest_gets_its_seed(simulate):
     """`pytest.fail` and `pytest.raises` do not raise an `Exception`."""
 
