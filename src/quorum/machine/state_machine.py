@@ -242,6 +242,11 @@ def check_usable(machine: object) -> None:
             f"{kind}.version is {machine.version!r:.100}, must be at least 1 and at most "
             f"{VERSIONS_MAX}: number the versions of its commands 1, 2, 3 and so on"
         )
+    if type(machine.release) is not int or not 0 <= machine.release < 2**64:
+        raise ConfigError(
+            f"{kind}.release is {machine.release!r:.100}, must be a whole number from 0 to "
+            "2**64 - 1, which servers report to their leader: give yours another name"
+        )
 
 
 def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:

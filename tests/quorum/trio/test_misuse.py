@@ -53,6 +53,13 @@ class Labelled(Journal):
     version = "1.0"  # type: ignore[assignment]
 
 
+class Releasing(Journal):
+    """A machine whose `release` means something else."""
+
+    def release(self):  # type: ignore[override]
+        """Release a lock."""
+
+
 class Forgetful:
     """A machine without the base class."""
 
@@ -73,6 +80,7 @@ class Forgetful:
         (Awaited(), "Awaited.command is async, but a machine cannot wait"),
         (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
         (Labelled(), "Labelled.version is '1.0', must be at least 1"),
+        (Releasing(), "Releasing.release is .*, must be a whole number"),
     ],
 )
 async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
