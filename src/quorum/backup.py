@@ -62,3 +62,7 @@ async def restore(
         finally:
             with trio.CancelScope(shield=True):
                 await storage.close()
+
+
+if __name__ == "__main__":  # a script for release 0.2 must not appear to succeed
+    raise SystemExit("nothing was done: use the command `quorum backup`")
