@@ -208,8 +208,8 @@ class ClusterKeys:
         if report.failed:
             raise KeysIncomplete(
                 f"{step}: {report}; nothing was changed. A failed member that still runs would be "
-                "cut off for good. Repeat the call when it has returned, or was dismissed at a "
-                "member that knows it, or with `force`",
+                "cut off for good. Repeat the call when it has returned, or was dismissed at the "
+                "members that count it as failed, or with `force`",
                 report,
             )
         return _checked(step, report, "nothing was changed")

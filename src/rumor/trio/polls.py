@@ -127,6 +127,8 @@ def query_requested(
     timeout: float | None = None,
 ) -> QueryRequested:
     """Return the event for a user's query, or raise :class:`~rumor.errors.QueryInvalid`."""
+    if isinstance(names, str):
+        raise QueryInvalid(f"names={names!r} must be a list of names; nothing was sent")
     event = QueryRequested(
         tag=tag,
         name=name,

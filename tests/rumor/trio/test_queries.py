@@ -127,6 +127,7 @@ async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> 
             ("x", b"", {"relays": 9}),
             ("x", b"", {"timeout": 0}),
             ("x", b"", {"names": ["n" * 100] * 10}),
+            ("x", b"", {"names": "ann"}),
             ("x", b"", {"tags": {"a": 1}}),
         ]
         for name, payload, options in nonsense:
