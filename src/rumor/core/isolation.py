@@ -38,23 +38,28 @@ def on_message(state: State) -> None:
         for name, suspicion in state.suspicions.items():
             if not suspicion.is_extended:
                 suspicion.is_extended = True
-                _restart(state, name)
+                _set_start(state, name, state.now)
 
 
-def on_late_step(state: State) -> None:
+def on_late_step(state: State, pause: float) -> None:
     """Note that this process, or its machine, did not run for longer than a protocol period.
 
     A probe that waits for its helpers is inconclusive, because their answers may have been lost.
     Helpers that were not asked yet are asked now.
+
+    Each suspicion timeout restarts after its first pause. Later pauses only postpone it by their
+    `pause` seconds, so a member that pauses again and again still detects crashes.
     """
     if (Due.ACK, 0) not in state.schedule:
         state.probe = None
-    for name in state.suspicions:
-        _restart(state, name)
+    for name, suspicion in state.suspicions.items():
+        postponed = min(suspicion.started + pause, state.now)
+        _set_start(state, name, postponed if suspicion.was_paused else state.now)
+        suspicion.was_paused = True
 
 
-def _restart(state: State, name: str) -> None:
-    """Restart the timeout of a suspicion."""
+def _set_start(state: State, name: str, started: float) -> None:
+    """Count the timeout of a suspicion from this time."""
     suspicion = state.suspicions[name]
-    suspicion.started = state.now
+    suspicion.started = started
     state.schedule.set((Due.SUSPICION, name), suspicion.deadline)

@@ -55,6 +55,8 @@ class Suspicion:
     """The accusers, in order; the first opened the suspicion and is not a confirmation."""
     is_extended: bool = False
     """True if the timeout was restarted after an isolation of this member."""
+    was_paused: bool = False
+    """True if the timeout was restarted after a pause of this member."""
 
     def confirm(self, accuser: Name) -> bool:
         """Count an accuser; return true if this shortens the timeout."""

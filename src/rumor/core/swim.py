@@ -210,7 +210,7 @@ class Swim:
         for event in events:
             _on_event(state, event)
         if late > state.config.probe_interval:
-            isolation.on_late_step(state)
+            isolation.on_late_step(state, late)
         while now >= state.schedule.deadline and (timer := state.schedule.pop(now)) is not None:
             _on_timer(state, timer)
         effects = state.flush()

@@ -136,3 +136,23 @@ def test_the_pause_between_stretched_probes_is_no_isolation() -> None:
     bench.hear()
 
     assert "x" in [n.member.name for n in only(Failed, bench.run(SHORTEST + 0.01))]
+
+
+def test_a_member_that_pauses_again_and_again_still_reports_a_failure() -> None:
+    """It never runs for a whole suspicion without a pause, so the times between them add up."""
+    bench = Bench(*"abcdefgh", "x", config=CALM)
+    effects = bench.hear(*(Suspect("x", 0, name) for name in "abcd"))
+    for _ in range(6):
+        effects += bench.run(bench.now + SHORTEST / 2, dead=("x",))
+        effects += bench.step(now=bench.now + 3)
+
+    assert ["x"] == [n.member.name for n in only(Failed, effects)]
+
+
+def test_a_second_suspension_does_not_count_against_the_suspect() -> None:
+    """Only the time in which this member runs brings the timeout nearer."""
+    bench = Bench(*"abcdefgh", "x", config=CALM)
+    bench.hear(Suspect("x", 0, "a"))
+    effects = bench.step(now=bench.now + 3600) + bench.step(now=bench.now + 3600)
+
+    assert [] == only(Failed, effects)
