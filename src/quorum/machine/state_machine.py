@@ -247,6 +247,8 @@ def check_usable(machine: object) -> None:
             f"{kind}.release is {machine.release!r:.100}, must be a whole number from 0 to "
             "2**64 - 1, which servers report to their leader: give yours another name"
         )
+    if not isinstance(machine.digest_format, bytes):
+        raise ConfigError(f"{kind}.digest_format is {machine.digest_format!r:.100}, must be bytes")
 
 
 def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:

@@ -28,6 +28,9 @@ LIBRARIES: Final = (
 )
 """An error message names the innermost line of code that is in none of these packages."""
 
+CHECK_SECONDS_MAX: Final = 900.0
+"""The virtual time for which a user's check may wait, such as for the expiry of a row."""
+
 
 @frozen
 class Failure:
@@ -154,11 +157,13 @@ def started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
 async def objection(check: Callable[..., object], *subjects: object) -> Exception | None:
     """Call a user's check, which may be async; return its error, or None if it passes."""
     try:
-        result = check(*subjects)
-        require_not_false(check, await result if inspect.isawaitable(result) else result)
+        with trio.move_on_after(CHECK_SECONDS_MAX):
+            result = check(*subjects)
+            require_not_false(check, await result if inspect.isawaitable(result) else result)
+            return None
     except Exception as error:  # noqa: BLE001 - whatever it raises is its answer
         return first_error(error)
-    return None
+    return TimeoutError(f"the check still waits after {CHECK_SECONDS_MAX:.0f} virtual seconds")
 
 
 def require_not_false(check: Callable[..., object], result: object) -> None:

@@ -60,6 +60,13 @@ class Releasing(Journal):
         """Release a lock."""
 
 
+class Formatted(Labelled):
+    """A machine that names the format of its digests with a text."""
+
+    version = 1  # type: ignore[assignment]
+    digest_format = "json"  # type: ignore[assignment]
+
+
 class Forgetful:
     """A machine without the base class."""
 
@@ -81,6 +88,7 @@ class Forgetful:
         (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
         (Labelled(), "Labelled.version is '1.0', must be at least 1"),
         (Releasing(), "Releasing.release is .*, must be a whole number"),
+        (Formatted(), "Formatted.digest_format is 'json', must be bytes"),
     ],
 )
 async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):

@@ -24,6 +24,7 @@ import quorum
 import quorum.testing
 import rumor
 import rumor.testing
+from quorumkit.simulation.run import objection
 from quorumkit.simulation.seeds import SEED, SimulationFailed
 
 
@@ -347,3 +348,8 @@ def test_a_seed_gives_the_same_run_in_each_process():
 
     assert first == second
     assert first.count(b"\n") > 20
+
+
+async def test_a_check_that_waits_for_ever_fails(autojump_clock):
+    """The servers of a simulation would keep the virtual clock running."""
+    assert "still waits after" in str(await objection(trio.sleep_forever))
