@@ -173,6 +173,12 @@ def require_not_false(check: Callable[..., object], result: object) -> None:
         raise AssertionError(f"{name} returned False")
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError(f"{name} returned a generator, which checks nothing: use `all` or `assert`")
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(
+            f"{name} returned a coroutine that nothing awaits, so it checks nothing: add `await`, "
+            "or in an invariant call only functions that are defined with `def`"
+        )
 
 
 def describe(error: BaseException) -> str:

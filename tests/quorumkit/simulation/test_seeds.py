@@ -187,6 +187,15 @@ def test_an_outcome_that_is_a_generator_does_not_pass(simulate):
     assert "returned a generator" in said
 
 
+def test_an_outcome_that_forgets_to_await_its_check_does_not_pass(simulate):
+    """The check would never run."""
+
+    async def outcome(*_states):
+        return throw(AssertionError("mine"))
+
+    assert "nothing awaits" in failure_of(simulate, rest, outcome=outcome)
+
+
 def test_a_failure_of_pytest_gets_its_seed(simulate):
     """`pytest.fail` and `pytest.raises` do not raise an `Exception`."""
 
