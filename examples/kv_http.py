@@ -6,7 +6,7 @@
     curl -X PUT -d green 10.0.0.1:8080/keys/color      any server will do
     curl 10.0.0.2:8080/keys/color
 
-It needs `pip install hypercorn starlette`.
+It needs `pip install hypercorn starlette prometheus-client`, and `httpx` for the client.
 The runbooks of docs/operations.md and docs/restores.md operate it.
 
 Prints:
