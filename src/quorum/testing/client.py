@@ -104,20 +104,20 @@ class Client(Generic[M]):
     async def _asking(self, unanswered: QuorumError) -> AsyncIterator[Server]:
         """Yield the server for one request, which travels over the network, as its answer does."""
         cluster, network = self._cluster, self._cluster.network
-        name, self._next = self._next or self.random.choice(cluster.members.voters), None
-        await trio.sleep(network.delay)
-        if name not in cluster.servers:
-            raise Stopped(f"{name} is down; nothing was written: ask another server")
-        with trio.move_on_after(PATIENCE * cluster.config.election_timeout):
-            try:
+        name = self._next or self.random.choice(cluster.members.voters)
+        try:
+            await trio.sleep(network.delay)
+            if name not in cluster.servers:
+                raise Stopped(f"{name} is down; nothing was written: ask another server")  # noqa: TRY301
+            with trio.move_on_after(PATIENCE * cluster.config.election_timeout) as wait:
                 yield cluster.servers[name]
-            except NotLeader as refusal:
-                self._next = refusal.leader
-                raise
-            await trio.sleep(inf if network.loses() else network.delay)
-            self._next = name
-            return
-        raise unanswered
+                await trio.sleep(inf if network.loses() else network.delay)
+            if wait.cancelled_caught:
+                raise unanswered  # noqa: TRY301
+        except Exception as error:
+            self._next = error.leader if isinstance(error, NotLeader) else None
+            raise
+        self._next = name
 
 
 async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable[object]]) -> None:
