@@ -4,7 +4,7 @@ import asyncio
 import re
 import socket
 import threading
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 
 import pytest
 from attrs import evolve
@@ -92,8 +92,10 @@ def test_a_provider_says_that_its_agent_has_returned_as_another_cluster(
 ):
     """So does `catalog agent --dev` at each start. The provider stays with its first cluster."""
     service = Service("web", address="127.0.0.1", port=port)
-    with serving(Registered(nothing, service, agent=unused_address)):
+    with ExitStack() as provider:
         with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
+            agent.put("founded", b"")  # before that there is no cluster for the provider to learn
+            provider.enter_context(serving(Registered(nothing, service, agent=unused_address)))
             wait_until(lambda: agent.lookup("web").instances)
         with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
             warning = "WARNING .* belongs to the cluster with ID .* restart this program"
