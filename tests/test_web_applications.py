@@ -22,6 +22,8 @@ from benchmarks.cluster import free_ports
 ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "examples"
 NAMES = ("ann", "bob", "cem")
+PATIENT = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "600", "GUNICORN_CMD_ARGS": "--timeout=600"}
+"""With their defaults, servers on a loaded machine kill workers that start slowly."""
 
 
 @pytest.fixture
@@ -38,7 +40,7 @@ def start():
             process = subprocess.Popen(
                 [sys.executable, "-m", *line.split()],
                 cwd=directory,
-                env=os.environ | variables,
+                env=os.environ | PATIENT | variables,
                 start_new_session=True,
             )
             stack.callback(kill, stack.enter_context(process))

@@ -79,8 +79,10 @@ def by_async_httpx(balancers, timeout, ca=None, proxy=None, library=httpx):
         return response.status_code, response.text
 
     with event_loop() as run:
-        yield lambda *arguments, **named: run(send(*arguments, **named))
-        run(client.aclose())
+        try:
+            yield lambda *arguments, **named: run(send(*arguments, **named))
+        finally:
+            run(client.aclose())
 
 
 def by_httpx2(balancers, timeout, ca=None, proxy=None):
@@ -127,8 +129,10 @@ def by_aiohttp(balancers, timeout, ca=None, proxy=None):
 
     with event_loop() as run:
         session = run(open_session())
-        yield lambda *arguments, **named: run(send(*arguments, **named))
-        run(session.close())
+        try:
+            yield lambda *arguments, **named: run(send(*arguments, **named))
+        finally:
+            run(session.close())
 
 
 ADAPTERS: list[Any] = [

@@ -22,6 +22,12 @@ from tests.catalog.balancer.conftest import ADAPTERS, ERRORS, PATIENCE, wait_unt
 pytestmark = pytest.mark.long
 
 TIMEOUT = 3.0
+PATIENT = {
+    "uvicorn": ["--timeout-keep-alive=600", "--timeout-worker-healthcheck=600"],
+    "gunicorn": ["--keep-alive=600", "--timeout=600", "--graceful-timeout=600"],
+    "hypercorn": ["--keep-alive=600", "--graceful-timeout=600"],
+}
+"""With their defaults, servers on a loaded machine kill workers, and close connections in use."""
 
 
 @pytest.fixture
@@ -33,7 +39,8 @@ def start(tmp_path):
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
         here = Path(__file__).parent
-        line = [sys.executable, "-m", server.split()[0], "--log-level=warning", *flags]
+        module = server.split()[0]
+        line = [sys.executable, "-m", module, "--log-level=warning", *PATIENT[module], *flags]
         if server == "uvicorn":
             line += ["--factory", "provider:app", f"--port={port}", f"--app-dir={here}"]
         elif server == "hypercorn":
@@ -63,7 +70,8 @@ class Load:
         self.stop = threading.Event()
 
     @contextmanager
-    def running(self, agent, timeout=TIMEOUT):
+    def running(self, agent, timeout):
+        self.stop.clear()
         with ExitStack() as stack:
             for adapter in ADAPTERS:
                 config = BalancerConfig(policy="round_robin", wait=PATIENCE)
@@ -98,7 +106,7 @@ def test_no_idempotent_request_fails_and_no_other_is_sent_twice(start, tmp_path)
         config = AgentConfig.dev(bind="127.0.0.1:0")
         agent = registry.enter_context(blocking.open_catalog(config))
         providers = [start(agent.address) for _ in range(3)]
-        with load.running(agent.address):
+        with load.running(agent.address, PATIENCE):
             load.wait_answers(*(port for _, port in providers))
             for _ in range(3):
                 old, _ = providers.pop(0)
@@ -109,7 +117,9 @@ def test_no_idempotent_request_fails_and_no_other_is_sent_twice(start, tmp_path)
             assert {"GET": [], "POST": []} == load.errors, "a deployment costs no request at all"
             assert 3 == len(agent.lookup("web", healthy=False).instances)
 
+        with load.running(agent.address, TIMEOUT):
             (a, port_a), (b, port_b), (_, port_c) = providers
+            load.wait_answers(port_a, port_b, port_c)
             a.send_signal(signal.SIGSTOP)
             load.wait_answers(port_b, port_c)
             a.send_signal(signal.SIGCONT)
