@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-
 from attrs import evolve
 
 from catalog.cluster import autopilot, bootstrap_task
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.bootstrap import advance
+from catalog.cluster.membership import Membership
 from catalog.rpc.identity import ClusterIdentity
 from rumor.wire.codec import Wire
 from tests.sabotage.rows import Named, broken
@@ -33,17 +32,19 @@ def gossip_without_a_cluster_id(patch):
 @broken(Named(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
 def called_into_another_cluster(patch):
     """An empty agent belongs to the first cluster that calls its name and address."""
-    patch.setattr("rumor.trio.agent.Agent.ignoring_calls", lambda *_: nullcontext())
+    patch.setattr("rumor.trio.agent.Agent.screen_calls", lambda *_: None)
 
 
 @broken(Named(IDENTITY + "test_a_founder_ignores_the_cluster_of_its_predecessor"))
 def called_after_the_join(patch):
     """An agent takes calls once it has joined, although it knows no cluster ID."""
+    join = Membership.join
 
-    async def take_calls(*_, task_status):
-        task_status.started()
+    async def join_and_take_calls(membership, discover=None):
+        await join(membership, discover)
+        membership._calls.expects_call = lambda: True
 
-    patch.setattr("catalog.cluster.membership.learn_cluster_id", take_calls)
+    patch.setattr(Membership, "join", join_and_take_calls)
 
 
 @broken(Named(IDENTITY + "test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor"))

@@ -18,7 +18,6 @@ import sniffio
 import trio
 
 import catalog
-from catalog.cluster.requests import Info
 from catalog.config import DEFAULT_AGENT
 from catalog.config.addresses import parse_address
 from catalog.rpc.identity import ClusterIdentity
@@ -88,11 +87,11 @@ class AgentAccess:
 
         async def connected() -> None:
             token = self._current_token()
-            async with catalog.connect(self.address, trust=self.trust, token=token) as client:
-                cluster_id = (await client.ask(Info())).epoch or ""
-                self._identity.check(cluster_id)
-                self._identity.learn(cluster_id)
-                await work(client)
+            async with catalog.connect_node(self.address, trust=self.trust, token=token) as node:
+                self._identity.check(node.identity.id)
+                self._identity.learn(node.identity.id)
+                node.identity.on_change = lambda: self._identity.learn(node.identity.id)
+                await work(catalog.Client(node))
 
         async def run(scope: trio.CancelScope) -> None:
             with scope:

@@ -44,6 +44,10 @@ CALL_SECONDS, CALL_SECONDS_MAX = 0.25, 1.0
 """Pause between two calls to a sole founder that is gone, and the limit for its answer."""
 LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
+FOUNDER_WARNING: Final = (
+    "%s runs with bootstrap_expect=1, so it founds a second cluster if it returns without its data "
+    "while the other servers cannot reach it: remove that setting, and name the others in its join"
+)
 
 
 @define(eq=False)
@@ -160,6 +164,8 @@ async def call_founders(
     while True:
         founders = _founders(home.state, agents)
         if founders != home.state.founders:
+            for name in sorted(founders.keys() - home.state.founders.keys()):
+                log.warning(FOUNDER_WARNING, name)
             await home.remember(founders=founders)
             continue
         if not founders or not agents.me.alive:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -89,27 +89,34 @@ async def join_cluster(
         await trio.sleep(RETRY_SECONDS)
 
 
-async def learn_cluster_id(
-    gossip: rumor.Agent,
-    agents: KnownAgents,
-    *,
-    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
-) -> None:
-    """Ignore the calls of all clusters until this agent knows the ID of its own.
+class CallScreen:
+    """Ignores the calls of all clusters until this agent knows the ID of its own.
 
     A caller may mean a former member of another cluster, which had this name and address. Or it is
     a fellow member that has just learned the ID. So each call makes this agent ask its fellows.
     """
-    called = trio.Event()
-    with gossip.ignoring_calls(lambda: called.set()):  # noqa: PLW0108 - the event is replaced
-        task_status.started()
+
+    def __init__(self, gossip: rumor.Agent, agents: KnownAgents) -> None:
+        self.expects_call: Callable[[], bool] = lambda: False
+        """Returns true while calls are taken nevertheless."""
+        self._gossip, self._agents = gossip, agents
+        self._called = trio.Event()
+        gossip.screen_calls(self._takes_call)
+
+    def _takes_call(self) -> bool:
+        self._called.set()
+        return self.expects_call()
+
+    async def run(self) -> None:
+        """Ask the fellow members after each call, until the ID is known."""
+        agents = self._agents
         while not agents.identity.id:
-            await called.wait()
-            called = trio.Event()
+            await self._called.wait()
+            self._called = trio.Event()
             others = [one for one in agents.known.values() if one.alive and one is not agents.me]
             asked = [one for one in others if one.server] or others
             with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
-                await gossip.rejoin({one.name: one.address for one in asked})
+                await self._gossip.rejoin({one.name: one.address for one in asked})
             await trio.sleep(RETRY_SECONDS)
 
 

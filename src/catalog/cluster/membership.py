@@ -35,7 +35,7 @@ from catalog.cluster.bootstrap_task import (
     wait_removed,
 )
 from catalog.cluster.data_directory import DataDirectory
-from catalog.cluster.join import join_cluster, learn_cluster_id, other_cluster
+from catalog.cluster.join import CallScreen, join_cluster, other_cluster
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import AgentMetadata
@@ -80,6 +80,7 @@ class Membership:
     network: Network
     _home: DataDirectory
     _remembered: RememberedMembers
+    _calls: CallScreen
     _nursery: trio.Nursery
     unique_name: UniqueName = Factory(
         lambda self: UniqueName(self.gossip, self.network.connections, uuid4().hex),
@@ -98,13 +99,11 @@ class Membership:
         knew_others = bool(self._remembered.addresses)
         was_member = knew_others or self._home.state.agreed or bool(self.agents.identity.id)
         self._nursery.start_soon(self.agents.run)
-        with gossip.ignoring_calls():  # only the seeds say to which cluster an empty agent belongs
-            joined = await join_cluster(
-                config, gossip, connections, discover, was_member=was_member
-            )
-            self.agents.read()
-        if (config.join or discover) and config.bootstrap_expect != 1:  # others depend on calls
-            await self._nursery.start(learn_cluster_id, gossip, self.agents)
+        self._nursery.start_soon(self._calls.run)
+        joined = await join_cluster(config, gossip, connections, discover, was_member=was_member)
+        self.agents.read()
+        if config.bootstrap_expect == 1:  # only a call can keep it from founding a second cluster
+            self._calls.expects_call = lambda: self.network.expects_call
         await self._nursery.start(self._remembered.run, gossip, self.agents)
         await self.unique_name.check()
         self.agents.read()
@@ -274,7 +273,8 @@ async def open_membership(
         background_tasks() as nursery,
     ):
         agents = KnownAgents(gossip, identity)
-        yield Membership(config, gossip, agents, network, home, remembered, nursery)
+        calls = CallScreen(gossip, agents)
+        yield Membership(config, gossip, agents, network, home, remembered, calls, nursery)
 
 
 def _metadata(

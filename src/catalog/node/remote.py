@@ -64,6 +64,8 @@ class RemoteRegistry(Registry):
         self._token = token
         self.random = Random()
         self.nursery = nursery
+        self.identity = connections.identity
+        """The cluster with which this client stays."""
         self._servers: list[Address] = []
         self._list_at = -inf
         """The time from which the members may be listed again."""

@@ -39,7 +39,7 @@ from catalog.rpc.frames import (
     Result,
 )
 from catalog.rpc.identity import ClusterIdentity, OtherCluster
-from catalog.rpc.request import PUSHES_MAX, Request, Streaming
+from catalog.rpc.request import PUSHES_MAX, Answerer, Request, Streaming
 from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
@@ -208,6 +208,10 @@ class Connection:
             raise Unreachable(f"the agent at {self._address} takes no requests; nothing was sent")
         match pending.frame:
             case Result():
+                if not self._identity.id and request.ANSWERER is not Answerer.AGENT:
+                    self._identity.learn(
+                        self._cluster_id
+                    )  # an agent has used it before gossip came
                 return Packed(pending.frame.body, request.result_type)
             case Failure(_, code, text):
                 raise raised(code, text)
@@ -414,7 +418,7 @@ async def open_connections(
 
 def _check_hello(frames: list[Frame], ours: Hello) -> Hello:
     match frames:
-        case [Hello(_, cluster, _) as hello]:
+        case [Hello(_, cluster, _) as hello] | [Hello(), Hello(_, cluster, _) as hello]:
             ours.agree(hello)
             if ours.cluster not in ("", cluster):
                 raise OtherCluster(

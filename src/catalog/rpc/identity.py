@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from attrs import define
+import trio
+from attrs import define, field
 
 from catalog.errors import ProtocolError
 from quorumkit.cluster_ids import succeeds
@@ -26,6 +27,12 @@ class ClusterIdentity:
     id: str = ""
     """Empty until a cluster is known."""
     on_change: Callable[[], None] = lambda: None
+    _changed: trio.Event = field(factory=trio.Event, init=False)
+
+    async def wait_known(self) -> None:
+        """Wait until there is an ID."""
+        if not self.id:
+            await self._changed.wait()
 
     def accepts(self, theirs: str) -> bool:
         """Return whether an agent with this ID may answer requests of ours."""
@@ -48,4 +55,5 @@ class ClusterIdentity:
         """Take this ID in any case."""
         if cluster_id != self.id:
             self.id = cluster_id
+            self._changed.set()
             self.on_change()

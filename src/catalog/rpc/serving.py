@@ -133,11 +133,13 @@ class Serving:
         try:
             keep_alive(stream)
             with trio.fail_after(GREETING_SECONDS_MAX):
-                channel, secure = await self._greet(stream)
+                channel, secure, caller = await self._greet(stream)
             greeting = Greeting(channel, self._hello, self._identity)
             greeting.send()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
+                if not caller.name:  # an agent also asks strangers, and must not take their ID
+                    nursery.start_soon(greeting.send_when_known)
                 checked = partial(_answer_by_role, answer, secure)
                 Calls(
                     channel,
@@ -165,7 +167,7 @@ class Serving:
             return f"{self._per_host_max} connections from {host} (`connections_per_host_max`)"
         return ""
 
-    async def _greet(self, raw: trio.SocketStream) -> tuple[Channel, Stream]:
+    async def _greet(self, raw: trio.SocketStream) -> tuple[Channel, Stream, Hello]:
         magic = bytearray()
         while len(magic) < len(MAGIC):
             chunk = await raw.receive_some(len(MAGIC) - len(magic))
@@ -186,7 +188,7 @@ class Serving:
             channel.put(Failure(0, "bad-request", str(error)))
             await channel.flush()
             raise
-        return channel, stream
+        return channel, stream, hello
 
     def _check(self, hello: Hello, stream: Stream) -> None:
         """Raise `ProtocolError` unless the caller is accepted."""
@@ -242,6 +244,11 @@ class Greeting:
         if self._told != self._identity.id:
             self._told = self._identity.id
             self._channel.put(evolve(self._hello, cluster_id=self._told))
+
+    async def send_when_known(self) -> None:
+        """Tell a client of the first cluster at once: its services are registered there, too."""
+        await self._identity.wait_known()
+        self.send()
 
 
 class Calls:

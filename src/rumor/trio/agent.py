@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from types import MappingProxyType
 
 import trio
@@ -118,18 +118,13 @@ class Agent(Driver):
         """
         self._datagrams.wire.set_cluster_id(cluster_id)
 
-    @contextmanager
-    def ignoring_calls(self, notify: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """In this block, learn a cluster ID only by a join, not from those who call by name.
+    def screen_calls(self, takes_call: Callable[[], bool]) -> None:
+        """Until this member has a cluster ID, ask `takes_call` whenever one with an ID calls it.
 
-        They may mean a former member of their own cluster, which had this name and address.
-        `notify` is called for each call that is ignored.
+        The caller may mean a former member of its own cluster, which had this name and address.
+        Joins through seeds are not calls: they name no member, and always pass.
         """
-        self._datagrams.wire.on_ignored_call = notify
-        try:
-            yield
-        finally:
-            self._datagrams.wire.on_ignored_call = None
+        self._datagrams.wire.takes_call = takes_call
 
     async def leave(self) -> None:
         """Leave the cluster, and wait until some members know it, or for ``leave_timeout``.

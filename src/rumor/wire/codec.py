@@ -119,8 +119,8 @@ class Wire:
         self._head = _VERSION + self._mine
         self._any_member = self._label("")
         self._mark = b""
-        self.on_ignored_call: Callable[[], None] | None = None
-        """If set, a member without a cluster ID refuses all that one with an ID sends by name."""
+        self.takes_call: Callable[[], bool] = lambda: True
+        """Decides whether a member without a cluster ID reads what one with an ID sends by name."""
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Mark all that is written from now on with this ID, and refuse other marks."""
@@ -167,8 +167,7 @@ class Wire:
         if not data.startswith(self._mark):
             raise ForeignCluster("sent by a cluster with another ID")
         data = data[MARK_BYTES:]
-        if self.on_ignored_call and not self._mark and data[1 : 1 + LABEL_BYTES] == self._mine:
-            self.on_ignored_call()
+        if not self._mark and data[1 : 1 + LABEL_BYTES] == self._mine and not self.takes_call():
             raise ForeignCluster("sent to a former member with this name and address")
         return data
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from math import inf
 from typing import Any
 
 import pytest
@@ -12,10 +13,14 @@ import catalog
 import rumor
 from benchmarks.cluster import free_ports
 from catalog import Unavailable
+from catalog.cluster.requests import Info
 from catalog.config.autopilot import AutopilotConfig
-from catalog.operator import Health, JoinGossip, Ready
+from catalog.operator import Health, JoinGossip, Peers, Ready
+from catalog.rpc.connections import open_connections
 from catalog.rpc.identity import ClusterIdentity
+from catalog.rpc.serving import Greeting
 from quorum.cli.app import main
+from quorumkit.addresses import parse_address
 
 QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
 SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
@@ -60,6 +65,50 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
         with pytest.raises(Unavailable):
             await client.put("key", b"ours")
     assert await other.get("key") is None
+
+
+async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, monkeypatch):
+    """It has sent its last request before there was one."""
+    monkeypatch.setattr("catalog.node.remote.WATCH_SECONDS", inf)
+    first = await agents.start("s1", server=True, bootstrap_expect=2)
+    async with catalog.connect_node(first.address) as client:
+        await client.members()
+        await trio.sleep(0.2)  # its own first requests are answered
+        await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
+
+        async def has_learned() -> bool:
+            return bool(client.identity.id)
+
+        await eventually(has_learned)
+
+
+async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypatch):
+    """The greeting without an ID and the one with it arrive together."""
+    server = await agents.start("s1", **SOLE)
+    await server.put("key", b"value")
+    send = Greeting.send
+
+    def send_both(greeting):
+        if greeting._told is None:
+            greeting._channel.put(greeting._hello)
+        send(greeting)
+
+    monkeypatch.setattr(Greeting, "send", send_both)
+    async with catalog.connect_node(server.address) as client:
+        await client.members()
+        assert server.node.agents.identity.id == client.identity.id
+
+
+async def test_an_agent_that_has_used_a_cluster_knows_its_id(agents):
+    """It need not have heard of it by gossip. An answer of an agent about itself binds nobody."""
+    server = await agents.start("s1", **SOLE)
+    await server.put("key", b"value")
+    address = parse_address(server.address)
+    async with open_connections(cluster="", name="c") as connections:
+        await connections.call(address, Info(), timeout=40)
+        assert "" == connections.identity.id
+        await connections.call(address, Peers(), timeout=40)
+        assert server.node.agents.identity.id == connections.identity.id
 
 
 async def test_an_agent_at_the_address_of_a_dead_server_does_not_forward_to_itself(agents):
@@ -123,6 +172,34 @@ async def test_a_new_agent_ignores_the_cluster_of_its_predecessor(agents, nurser
     agent = await agents.start("c", bind=address, join=[unused_address], retry_join=60)
 
     assert "other" not in [member.name for member in await agent.members()]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("settings", [{}, {"server": True, "bootstrap_expect": 3}])
+async def test_an_agent_without_seeds_ignores_the_cluster_of_its_predecessor(agents, settings):
+    """It waits for those that have it as their seed."""
+    other = await agents.start("other", **SOLE)
+    await other.put("owner", b"other")
+    address = (await agents.start("a", join=[other.address])).address
+    await agents.crash("a")
+    agent = await agents.start("a", bind=address, **settings)
+    await trio.sleep(2)  # the other cluster probes its member meanwhile
+
+    assert ["a"] == [member.name for member in await agent.members()]
+
+
+@pytest.mark.long
+async def test_a_wiped_server_without_seeds_is_found_as_the_seed_of_the_others(agents, eventually):
+    """It ignores their calls by name."""
+    address = (await agents.start_three())["s1"].address
+    await agents.crash("s1")
+    shutil.rmtree(agents.directory / "s1")
+    first = await agents.start_server("s1", bind=address, bootstrap_expect=3)
+
+    async def is_ready() -> bool:
+        return not await first.ask(Ready())
+
+    await eventually(is_ready)
 
 
 @pytest.mark.long
@@ -241,6 +318,28 @@ async def test_a_wiped_first_server_rejoins_after_all_others_have_restarted(agen
 
     await first.wait_leader()
     assert b"value" == (await first.get("key")).value
+
+
+@pytest.mark.long
+async def test_a_founder_without_the_setting_waits_while_all_others_are_down(
+    agents, eventually, caplog
+):
+    """The log has asked to remove `bootstrap_expect`. Its seed leads only to itself."""
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    await first.put("key", b"value")
+    await agents.start_server("s2", join=[first.address])
+
+    async def has_warned() -> bool:
+        return "s1 runs with bootstrap_expect=1" in caplog.text
+
+    await eventually(has_warned)
+    await agents.crash("s2")
+    await agents.crash("s1")
+    shutil.rmtree(agents.directory / "s1")
+    first = await agents.start_server("s1", bind=first.address, join=[first.address])
+    await trio.sleep(2)  # a sole founder would have stopped to listen for calls
+
+    assert "waits for a cluster to join" in await first.ask(Ready())
 
 
 @pytest.mark.parametrize("form", [list, ", ".join])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import trio
+from attrs import evolve
 
 from catalog.operator import Health, Peers
 from quorum import Members
@@ -32,9 +33,11 @@ async def start_with_a_loss(cluster: Deployment) -> None:
 
 
 async def start_alone(cluster: Deployment) -> None:
-    """One server founds the cluster, and keeps `bootstrap_expect=1`. Two others join it."""
-    cluster.add_server(expect=1).start()
+    """One server founds the cluster, and two others join it. It may keep `bootstrap_expect=1`."""
+    founder = cluster.add_server(expect=1)
+    founder.start()
     await cluster.wait_ready()
+    founder.config = evolve(founder.config, bootstrap_expect=cluster.random.randrange(2))
     await cluster.start([cluster.add_server(expect=0) for _ in range(2)])
 
 
@@ -194,7 +197,7 @@ def _emptied(cluster: Deployment, pod: Pod) -> Pod:
 def _wipe_one(cluster: Deployment) -> None:
     """Perhaps take the volume of one of the servers, which are all stopped.
 
-    A sole founder is spared: alone and empty, it cannot tell this from its first start.
+    One that keeps `bootstrap_expect=1` is spared: it cannot tell this from its first start.
     """
     pod = cluster.random.choice(cluster.servers)
     if cluster.random.random() < 0.5 and pod.config.bootstrap_expect != 1:
