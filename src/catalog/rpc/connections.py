@@ -211,7 +211,7 @@ class Connection:
                 if not self._identity.id and request.ANSWERER is not Answerer.AGENT:
                     self._identity.learn(
                         self._cluster_id
-                    )  # an agent has used it before gossip came
+                    )  # used before gossip has told of it
                 return Packed(pending.frame.body, request.result_type)
             case Failure(_, code, text):
                 raise raised(code, text)
