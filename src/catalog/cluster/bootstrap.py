@@ -31,7 +31,8 @@ server that has heard of an ID never takes the steps above. It asks the leader w
 features, and then takes part in Raft with an empty log (`catalog.cluster.autopilot`).
 
 A sole founder (N is 1) needs no other server, so it could overlook that it has lost its disk, and
-that its cluster lives on. It therefore listens for calls of that cluster before step 3.
+that its cluster lives on. It therefore listens for calls of that cluster before step 3. While that
+cluster is down, nothing tells it from a first start; so the others warn until the setting is gone.
 """
 
 from __future__ import annotations

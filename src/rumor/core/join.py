@@ -221,10 +221,9 @@ def _try_more(state: State, tag: int, join: PendingJoin, name: int) -> None:
 
 
 def _contact(state: State, contact: Contact) -> None:
-    """Try to reconnect to an address, unless an attempt is under way there."""
-    to, recipient = contact
-    if not any(request.to == to for request in state.pending_requests.values()):
-        send_request(state, to, recipient, first_request(state), timer=Due.RECONNECT)
+    """Try to reconnect to a failed member or to a seed, unless such an attempt is under way."""
+    if not any((one.to, one.recipient) == contact for one in state.pending_requests.values()):
+        send_request(state, *contact, first_request(state), timer=Due.RECONNECT)
 
 
 def _may_merge(state: State, source: Name, seeds: tuple[int, ...]) -> bool:

@@ -163,6 +163,16 @@ def test_a_member_that_is_alone_tries_failed_members_and_seeds_in_parallel() -> 
     assert [address_of("seed")] == addresses(bench.resolve(address_of("seed")))
 
 
+def test_a_seed_is_tried_while_the_failed_member_at_its_address_is() -> None:
+    """Whoever has that address now may refuse calls for that member."""
+    bench = Bench("x", config=Config(exchange_interval=1e6, tuning=Tuning(stream_probe=False)))
+    assert [address_of("x")] == addresses(bench.run(400.0))
+
+    (request,) = only(SendRequest, bench.resolve(address_of("x")))
+    assert request.recipient is None
+    assert [] == addresses(bench.resolve(address_of("x")))
+
+
 def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> None:
     """About one member tries each of them in an interval."""
     config = Config(exchange_interval=1e6, reconnect_interval=10.0)
