@@ -209,9 +209,7 @@ class Connection:
         match pending.frame:
             case Result():
                 if not self._identity.id and request.ANSWERER is not Answerer.AGENT:
-                    self._identity.learn(
-                        self._cluster_id
-                    )  # used before gossip has told of it
+                    self._identity.learn(self._cluster_id)  # used before gossip has told of it
                 return Packed(pending.frame.body, request.result_type)
             case Failure(_, code, text):
                 raise raised(code, text)
