@@ -1,7 +1,8 @@
 """Describes the content of a database, for the comparison of replicas.
 
 A table is a multiset of rows: an ORM may insert equal rows in another order on each server. The
-indexes of virtual tables are left out, because their layout depends on the size of transactions.
+indexes of virtual tables are left out, because their layout depends on the size of transactions. So
+are the comments in definitions, where a tracer may write the ID of its trace.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import cbor2
 
 from quorum.sqlite.connection import Reader, quoted
 from quorum.sqlite.files import TABLES
+from quorum.sqlite.rules import without_comments
 
 CHUNK_ROWS: Final = 16
 """Rows that are in memory at once, and after which the digest can be cancelled."""
@@ -27,7 +29,7 @@ _INDEX_SUFFIXES: Final = (
     *("_data", "_idx", "_segments", "_segdir", "_stat"),  # of the full-text search
     *("_node", "_parent", "_rowid"),  # of R-trees
 )
-_RTREE: Final = re.compile(r"(?i)\busing\s+(rtree|geopoly)")
+_RTREE: Final = re.compile(r"(?i)using(rtree|geopoly)")
 
 
 def content(reader: Reader, opened: AbstractContextManager[Any]) -> Iterator[bytes]:
@@ -35,8 +37,8 @@ def content(reader: Reader, opened: AbstractContextManager[Any]) -> Iterator[byt
     with opened:
         reader.row_factory, reader.text_factory = None, str
         rows = reader.run("SELECT name, sql FROM sqlite_schema ORDER BY name, type")
-        definitions = [(name, sql) for name, sql in rows if not _LOCAL.fullmatch(name)]
-        rtrees = {name for name, sql in definitions if _RTREE.search(sql or "")}
+        definitions = [(name, _plain(sql)) for name, sql in rows if not _LOCAL.fullmatch(name)]
+        rtrees = {name for name, sql in definitions if _RTREE.search(sql)}
         tables = reader.run(TABLES)
         yield cbor2.dumps(definitions)
         reader.text_factory = bytes  # SQLite allows text that is not UTF-8
@@ -46,6 +48,11 @@ def content(reader: Reader, opened: AbstractContextManager[Any]) -> Iterator[byt
             is_index = kind == "shadow" and name.endswith(_INDEX_SUFFIXES)
             if not (is_skipped or is_index or _LOCAL.fullmatch(name)):
                 yield from _table(reader, name)
+
+
+def _plain(sql: str | None) -> str:
+    """Return a definition without comments, and without the spaces that these leave."""
+    return "".join(without_comments(sql or "").split())
 
 
 def _table(reader: Reader, name: str) -> Iterator[bytes]:

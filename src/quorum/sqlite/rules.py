@@ -71,6 +71,12 @@ def without_texts(sql: str) -> str:
     return re.sub(r"""(?s)("[^"]*")|'[^']*'|--[^\n]*|/\*.*?\*/""", lambda it: it[1] or " ", sql)
 
 
+def without_comments(sql: str) -> str:
+    """Return SQL without its comments."""
+    quotes = r"""("[^"]*"|'[^']*'|`[^`]*`|\[[^\]]*\])"""
+    return re.sub(rf"(?s){quotes}|--[^\n]*|/\*.*?\*/", lambda it: it[1] or " ", sql)
+
+
 def check_foreign_keys(violations: list[Any]) -> None:
     """Raise `IntegrityError` if `PRAGMA foreign_key_check` has returned a row."""
     for table, rowid, parent, _ in violations:

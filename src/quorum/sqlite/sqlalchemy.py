@@ -15,20 +15,33 @@ from __future__ import annotations
 import itertools
 import re
 import sqlite3
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from functools import cache
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, TypeVar, overload
 
-from quorum.sqlite.rules import has_autoincrement, without_texts
+from quorum.sqlite.rules import has_autoincrement, without_comments, without_texts
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
-    from sqlalchemy import Connection, Engine, NullPool, String, create_engine
+    from sqlalchemy import (
+        Connection,
+        Engine,
+        MetaData,
+        NullPool,
+        String,
+        Table,
+        create_engine,
+        event,
+    )
     from sqlalchemy.dialects import registry
     from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
     from sqlalchemy.orm import Session
+    from sqlalchemy.schema import CreateIndex, CreateTable
+    from sqlalchemy.types import BLOB, NullType
 
 __all__ = ["open_connection", "open_session"]
 
@@ -42,7 +55,21 @@ _BEGINS: Final = re.compile(r"(?i)\s*begin\b")
 _COLLATED: Final = re.compile(r"""(?is)\s*(?:"([^"]*)"|\W?(\w+)).*\bcollate\W+(\w+)""")
 """Matches the definition of a column with a collation: its name, quoted or not, and that."""
 
+_KEYWORDS: Final = (
+    r"check|collate|desc|on\s+conflict|strict|without\s+rowid|cascade|restrict|set\s+\w+"
+    r"|autoincrement|where|and|or|is"
+)
+"""The clauses, and the parts of conditions, that reflection can miss."""
+
+_CLAUSES: Final = re.compile(rf"""(?i)('[^']*')|"({_KEYWORDS})"|"[^"]*"|\b({_KEYWORDS})\b""")
+"""Finds strings and keywords; also quoted ones, because SQLAlchemy quotes a column `desc`."""
+
+_REBUILT: Final = "_alembic_tmp_"
+"""Alembic's prefix for the table that replaces another. It cuts the name to 50 characters."""
+
 _numbers: Final = itertools.count()
+_db: Final[ContextVar[sqlite3.Connection]] = ContextVar("db")
+"""The database of the call under way, also for code that connects through `connection.engine`."""
 
 
 class _Borrowed(sqlite3.Connection):
@@ -125,6 +152,19 @@ class _SortingCompiler(SQLiteDDLCompiler):
         return ", \n\t".join(sorted(text for text in texts if text in unsorted))
 
 
+class _SortedIndexes(set[Any]):
+    """A table's indexes. SQLite chooses between equally good ones by the order of creation."""
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=lambda index: str(index.name)))
+
+
+@event.listens_for(Table, "after_parent_attach")
+@event.listens_for(Table, "before_create")  # for tables that are older than this listener
+def _sort_indexes(table: Table, *_args: object, **_kw: object) -> None:
+    table.indexes = _SortedIndexes(table.indexes)
+
+
 class _Dialect(SQLiteDialect_pysqlite):
     """The dialect for `_Borrowed`.
 
@@ -139,7 +179,9 @@ class _Dialect(SQLiteDialect_pysqlite):
         return None
 
     def get_table_options(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
-        options = super().get_table_options(connection, table_name, *args, **kw)
+        options: dict[str, Any] = {}
+        with suppress(NotImplementedError):  # as in SQLAlchemy 2.0.30
+            options = super().get_table_options(connection, table_name, *args, **kw)
         if has_autoincrement(_definition(connection, table_name)):
             return {**options, "sqlite_autoincrement": True}
         return options
@@ -155,6 +197,13 @@ class _Dialect(SQLiteDialect_pysqlite):
             if column["name"] in collations and isinstance(column["type"], String):
                 column["type"].collation = collations[column["name"]]
         return columns
+
+    def get_check_constraints(self, *args: Any, **kw: Any) -> Any:
+        """Name each by its condition, as SQLite's errors do. Alembic omits those without a name."""
+        return [
+            {**each, "name": each["name"] or " ".join(each["sqltext"].replace('"', "").split())}
+            for each in super().get_check_constraints(*args, **kw)
+        ]
 
     def get_foreign_keys(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
         keys = super().get_foreign_keys(connection, table_name, *args, **kw)
@@ -178,18 +227,59 @@ class _Dialect(SQLiteDialect_pysqlite):
         return known
 
 
-def _definition(connection: Connection, table: str) -> str:
-    sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE"
-    return connection.exec_driver_sql(sql, (table,)).scalar() or ""
+def _definition(connection: Connection, name: str) -> str:
+    sql = "SELECT sql FROM sqlite_schema WHERE type != 'trigger' AND name = ? COLLATE NOCASE"
+    return connection.exec_driver_sql(sql, (name,)).scalar() or ""
+
+
+@event.listens_for(Table, "before_create")
+def _check_rebuild(new: Table, connection: Connection, **_kw: object) -> None:
+    """Refuse a rebuild by Alembic that would lose what the reflection still lacks."""
+    if not (isinstance(connection.dialect, _Dialect) and new.name.startswith(_REBUILT)):
+        return
+    sql = "SELECT name FROM sqlite_schema WHERE substr(? || name, 1, 50) = ? COLLATE NOCASE"
+    names = connection.exec_driver_sql(f"{sql} AND type = 'table'", (_REBUILT, new.name))
+    for name in names.scalars().all():
+        old = Table(name, MetaData(), autoload_with=connection)
+        for column in old.columns:
+            if isinstance(column.type, NullType):
+                column.type = BLOB()  # or it could not be compiled
+        if lost := _lost(connection, name, CreateTable(old), CreateTable(new)):
+            raise sqlite3.NotSupportedError(
+                f"Alembic would rebuild the table {name} without {lost}: rebuild it with SQL"
+            )
+        for index in old.indexes:
+            if lost := _lost(connection, str(index.name), CreateIndex(index)):
+                raise sqlite3.NotSupportedError(
+                    f"Alembic would rebuild the index {index.name} without {lost}: drop it before "
+                    f"`batch_alter_table`, and create it again afterwards"
+                )
+
+
+def _lost(connection: Connection, name: str, *copies: CreateTable | CreateIndex) -> str:
+    """List the clauses of a table's or an index's definition that all these copies lack."""
+    kept: Counter[str] = Counter()
+    for copy in copies:
+        kept |= _clauses(str(copy.compile(connection)))
+    return ", ".join(_clauses(_definition(connection, name)) - kept)
+
+
+def _clauses(sql: str) -> Counter[str]:
+    found = filter(any, _CLAUSES.findall(without_comments(sql)))
+    return Counter(
+        text or " ".join((quoted or bare).upper().split()) for text, quoted, bare in found
+    )
 
 
 @cache
 def _engine() -> Engine:
     """Return the one engine, which caches compiled statements for all connections."""
     registry.register("sqlite.quorum", __name__, _Dialect.__name__)
-    return create_engine(
+    engine = create_engine(
         "sqlite+quorum://", creator=lambda: _Borrowed(":memory:"), poolclass=NullPool
     )
+    event.listen(engine, "checkout", lambda borrowed, *_: setattr(borrowed, "db", _db.get()))
+    return engine
 
 
 @contextmanager
@@ -198,8 +288,8 @@ def open_connection(db: sqlite3.Connection) -> Iterator[Connection]:
 
     For Alembic use `Operations(MigrationContext.configure(connection))` in a `@migration`.
     """
+    _db.set(db)
     with _engine().connect() as connection:
-        cast("_Borrowed", connection.connection.dbapi_connection).db = db
         yield connection
         connection.commit()
 

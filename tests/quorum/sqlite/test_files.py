@@ -177,6 +177,18 @@ def test_the_digest_ignores_the_order_of_rows_and_the_tables_of_litestream():
     assert one.state_digest() != other.state_digest()
 
 
+def test_the_digest_ignores_the_comments_that_a_tracer_appends():
+    """OpenTelemetry's differ by server, and SQLite stores them. A string is no comment."""
+
+    def digest(trace: str, default: str) -> bytes:
+        machine = start()
+        changes = "CREATE INDEX i ON items (name)", f"ALTER TABLE items ADD a DEFAULT '{default}'"
+        apply(machine, 1, run(*(f"{each}{trace}" for each in changes)))
+        return machine.state_digest()
+
+    assert digest(" /*traceparent='1'*/", "--a") == digest("", "--a") != digest("", "--b")
+
+
 def ordinary(path: Path, script: str) -> Path:
     """Write an ordinary file with the tables of the shop."""
     with closing(sqlite3.connect(path)) as db:

@@ -10,11 +10,11 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 
-from quorum import command, migration
+from quorum import command, encode, migration
 from quorum.sqlite import Database
 from quorum.sqlite.sqlalchemy import open_connection, open_session
 from quorum.testing import open_cluster
-from tests.quorum.sqlite.shop import ADD, Shop
+from tests.quorum.sqlite.shop import ADD, Shop, apply, run, select, start
 
 
 class Base(DeclarativeBase):
@@ -241,11 +241,76 @@ async def test_alembic_keeps_the_rules_that_stand_beside_a_column(autojump_clock
 
 async def test_alembic_writes_the_same_definition_on_all_servers(autojump_clock):
     """It keeps the constraints in a set."""
-    constraints = ", ".join(f"CONSTRAINT c{number} CHECK (item != {number})" for number in range(8))
+    constraints = ",\n".join(f"CONSTRAINT c{each} CHECK (item != {each})" for each in range(8))
     async with open_cluster(OrmShop) as cluster:
         shop = cluster.replicas["n1"]
-        await shop.do(Shop.run, [f"CREATE TABLE users (item INTEGER, {constraints})"])
+        await shop.do(Shop.run, [f"CREATE TABLE users (item INTEGER, {constraints}\n)"])
         await shop.do(OrmShop.rebuild)
         query = "SELECT sql FROM sqlite_schema WHERE name = 'users'"
         (definition,) = {each.select(query)[0][0] for each in await cluster.settle()}
         assert 8 == definition.count("CHECK")
+
+
+def rebuilt(*statements: str):
+    """Return a machine that has run these statements and Alembic, and the result of the latter."""
+    machine = start(kind=OrmShop)
+    _, result = apply(machine, 1, run(*statements), encode(OrmShop.rebuild))
+    return machine, result
+
+
+def test_alembic_keeps_a_check_without_a_name():
+    """Its error stays the same. Keywords in names and comments are not taken for clauses."""
+    machine, _ = rebuilt(
+        "CREATE TABLE users (item INTEGER, desc TEXT, -- or so\nCHECK (item > 0 AND desc != '%')\n)"
+    )
+    add = "INSERT INTO users (item) VALUES ({})".format
+    _, null, zero = apply(machine, 3, encode(OrmShop.rebuild), run(add("NULL")), run(add(0)))
+    assert "NOT NULL" in null.reason
+    assert zero.reason.endswith("CHECK constraint failed: item > 0 AND desc != '%'")
+
+
+@pytest.mark.parametrize(
+    ("column", "index", "lost"),
+    [
+        ("a TEXT", "(a DESC)", "index i without DESC"),
+        ("a TEXT", "(a COLLATE NOCASE)", "index i without COLLATE"),
+        ("a TEXT", "(a) WHERE item > 0\nAND item < 9", "index i without AND"),
+        ("a TEXT UNIQUE ON CONFLICT REPLACE", "(a)", "table users without ON CONFLICT"),
+        ("a TEXT, UNIQUE (a COLLATE NOCASE)", "(a)", "table users without COLLATE"),
+        ("""a TEXT DEFAULT '{"n":1}'""", "(a)", """table users without '{"n":1}'"""),
+    ],
+)
+def test_a_rebuild_that_would_lose_a_clause_is_refused(column, index, lost):
+    """Plain Alembic loses each of these without an error."""
+    table = f"CREATE TABLE users (item INTEGER, {column})"
+    _, result = rebuilt(table, f"CREATE UNIQUE INDEX i ON users {index}")
+    assert lost in result.reason
+
+
+INDEXES = "SELECT name FROM sqlite_schema WHERE name LIKE 'ix%' ORDER BY rowid"
+
+
+def test_alembic_creates_indexes_in_the_same_order_on_all_servers():
+    """SQLAlchemy keeps them in a set, and their order decides which one a statement uses."""
+    names = [f"ix{number}" for number in range(9)]
+    indexes = (f"CREATE INDEX {name} ON users (item)" for name in names)
+    machine, _ = rebuilt("CREATE TABLE users (item INTEGER)", *indexes)
+    assert [[name] for name in names] == select(machine, INDEXES)
+
+
+def test_the_engine_of_a_connection_has_the_same_database():
+    """Migrations often inspect it. The table is like one that was declared before our import."""
+    columns = (sa.Column(name, sa.Integer, index=True) for name in "abcdefgh")
+    table = sa.Table("t", sa.MetaData(), *columns)
+    table.indexes = set(table.indexes)
+
+    class Inspecting(Shop):
+        @command
+        def create(self) -> None:
+            with open_connection(self.db) as connection:
+                if sa.inspect(connection.engine).has_table("items"):
+                    table.create(connection.engine)
+
+    machine = start(kind=Inspecting)
+    apply(machine, 1, encode(Inspecting.create))
+    assert [[f"ix_t_{name}"] for name in "abcdefgh"] == select(machine, INDEXES)
