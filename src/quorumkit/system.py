@@ -17,6 +17,7 @@ from pathlib import Path
 from threading import TIMEOUT_MAX, Lock
 from time import monotonic
 from typing import Final, Generic, TypeVar
+from weakref import WeakSet
 
 import trio
 
@@ -247,6 +248,24 @@ def keep_alive(stream: trio.SocketStream) -> None:
         if hasattr(socket, option):
             with suppress(OSError):  # the system may be older than Python's list of options
                 stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+
+
+_not_for_children: WeakSet[trio.socket.SocketType] = WeakSet()
+
+
+def close_in_children(stream: trio.SocketStream) -> None:
+    """Let a connection end with this process, although a child of `os.fork` outlives it."""
+    _not_for_children.add(stream.socket)
+
+
+def _close_inherited() -> None:
+    for one in _not_for_children:
+        with suppress(OSError):  # it is closed already
+            os.close(one.detach())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited)
 
 
 def direct_socket(stream: trio.abc.Stream) -> trio.socket.SocketType | None:

@@ -21,6 +21,8 @@ FAILURES: Final = (
     aiohttp.ClientPayloadError,
     aiohttp.ClientResponseError,  # the answer is not HTTP
 )
+UPLOAD_ERRORS: Final = (aiohttp.ClientOSError, aiohttp.ClientConnectionError)
+"""The classes in which aiohttp wraps an exception from the body of a request."""
 REPEATED_BY_SESSION: Final = (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError)
 """After these errors a session repeats an idempotent request, and thereby all its attempts. That is
 right only if the service has one instance, which may just have closed an idle connection."""
@@ -111,7 +113,7 @@ async def _attempt(
         await _receive_if_short(response)
     except FAILURES as error:
         sent = not isinstance(error, NOT_SENT)
-        if exchange.retry_error(error, sent=sent):
+        if exchange.retry_error(error, sent=sent, may_be_upload=type(error) in UPLOAD_ERRORS):
             return None
         is_repeated = request.method in IDEMPOTENT and isinstance(error, REPEATED_BY_SESSION)
         if sent and is_repeated and not exchange.may_repeat_at_same:

@@ -182,6 +182,12 @@ class _Registration:
         if in_main_thread and self._server_handler is not None:
             signal.signal(signal.SIGTERM, self._on_sigterm)
             self._wakeups.divert()
+            if self._server_handler is signal.SIG_DFL:
+                log.warning(
+                    "requests to service %r may fail when it stops, because the server does not "
+                    "handle SIGTERM in this process: run Hypercorn with asyncio and `--workers 0`",
+                    service.name,
+                )
 
     def stop(self) -> None:
         """Deregister, if that has not happened yet."""

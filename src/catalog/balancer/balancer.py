@@ -30,6 +30,9 @@ from catalog.balancer.pool import (
 
 POLL_SECONDS: Final = 0.01
 """The pause of a request that waits for the first instance. Polling suits every event loop."""
+DEADLINE_SECONDS_MIN: Final = 0.1
+"""An attempt that is cancelled after this time has probably missed its caller's deadline. That
+counts as an error, so it ejects only an instance at which it happens more often than at others."""
 
 
 class Connected(Protocol):
@@ -180,6 +183,12 @@ class Pick:
         if error is None:
             self._finish("")
             return
+        took = time.monotonic() - self._present.started if self._present else 0.0
+        if (
+            isinstance(error, asyncio.CancelledError | trio.Cancelled)
+            and took > DEADLINE_SECONDS_MIN
+        ):
+            self._finish(f"the caller gave up after {took:.1f} s", Failure.SERVER_ERROR)
         self._finish(describe(error) if isinstance(error, Exception) else None)
         self._present, self._next = self._next, None
         self._finish(None)  # the retry will not take place

@@ -36,7 +36,8 @@ class Exchange(Pick):
         """The status of the response that the caller gets; 0 until there is one."""
         name = balancer.config.key_header
         super().__init__(balancer, headers.get(name) if name else None)
-        self._is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
+        self.in_memory = in_memory
+        self.is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
 
     @property
     def is_waiting(self) -> bool:
@@ -47,15 +48,21 @@ class Exchange(Pick):
     def may_repeat_at_same(self) -> bool:
         """True if the only instance may get the request once more after a broken connection."""
         has_attempt = len(self._earlier) < self._balancer.config.attempts_max
-        return self._is_repeatable and has_attempt and self._usable == 1
+        return self.is_repeatable and has_attempt and self._usable == 1
 
-    def retry_error(self, error: Exception, *, sent: bool) -> bool:
-        """Record that the instance gave no answer; return whether to try another one."""
-        return self.retry(error, safe=self._is_repeatable or not sent)
+    def retry_error(self, error: Exception, *, sent: bool, may_be_upload: bool = False) -> bool:
+        """Record that the instance gave no answer; return whether to try another one.
+
+        `may_be_upload` is true if the library raises the same error when the caller's own stream
+        fails. With such a body it counts like status 500, which never ejects an instance at once.
+        """
+        is_unclear = may_be_upload and sent and not self.in_memory
+        failure = describe(error) if is_unclear else error
+        return self.retry(failure, safe=self.is_repeatable or not sent)
 
     def retry_status(self, status: int) -> bool:
         """Return whether to try another instance. If not, call `end` when the body has ended."""
-        if status in UNAVAILABLE and self._is_repeatable:
+        if status in UNAVAILABLE and self.is_repeatable:
             return self.retry(f"status {status}", safe=True)
         self._status = status
         return False
@@ -76,7 +83,7 @@ class Exchange(Pick):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if error is not None:
+        if isinstance(error, Exception):
             self.abandon()  # the adapter has recorded it already if the instance is to blame
         if error is not None or not self._status:
             super().__exit__(kind, error, traceback)

@@ -263,13 +263,8 @@ class _Body:
         except Exception as error:
             self._exchange.end(error if self._is_failure(error) else None)
             raise
-        except GeneratorExit:  # the caller has read enough
-            self._exchange.end()
-            raise
-        else:
-            self._exchange.end()
         finally:
-            self._exchange.abandon()  # after a cancellation
+            self._exchange.end()  # also if the caller has read enough, or cancels
             self._slot.close()
 
 

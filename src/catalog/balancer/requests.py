@@ -14,7 +14,7 @@ from urllib3 import HTTPConnectionPool, HTTPSConnectionPool, PoolManager
 from urllib3.connection import HTTPSConnection
 from urllib3.exceptions import ConnectTimeoutError, MaxRetryError
 
-from catalog.balancer.balancer import Balancer
+from catalog.balancer.balancer import Balancer, describe
 from catalog.balancer.discovery import Balancers
 from catalog.balancer.http_rules import Connections, Exchange, is_environment_proxy
 from catalog.balancer.pool import Endpoint, NoInstance
@@ -174,9 +174,17 @@ class Adapter(HTTPAdapter):
             if not options.get("stream"):
                 _ = response.content  # a failure in the body belongs to this attempt
         except FAILURES as error:
-            if exchange.retry_error(error, sent=_may_be_sent(error)):
+            sent = _may_be_sent(error)
+            may_be_upload = sent and type(error) is requests.ConnectionError
+            # The error is that of urllib3's last try, and an earlier one may have read the stream.
+            sent |= self.max_retries.total != 0 and not exchange.in_memory
+            if exchange.retry_error(error, sent=sent, may_be_upload=may_be_upload):
                 return None
             raise type(error)(exchange.explain(), request=request) from error
+        except requests.exceptions.RetryError as error:  # after a status that `max_retries` names
+            if exchange.retry(describe(error), safe=exchange.is_repeatable):
+                return None
+            raise
         if exchange.retry_status(response.status_code):
             response.close()
             return None

@@ -43,7 +43,7 @@ from catalog.rpc.request import PUSHES_MAX, Answerer, Request, Streaming
 from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
-from quorumkit.system import keep_alive
+from quorumkit.system import close_in_children, keep_alive
 from quorumkit.wakeup import Wakeup
 
 log = logging.getLogger("catalog")
@@ -365,6 +365,7 @@ class SocketConnections(Connections):
                 raw = await trio.open_tcp_stream(*address, local_address=self._source)
                 async with _closing_on_error(raw):
                     keep_alive(raw)
+                    close_in_children(raw)  # its end tells the agent that an owner has died
                     await raw.send_all(MAGIC)
                     stream: Stream = raw
                     if self._trust is not None:

@@ -2,8 +2,9 @@
 
 import asyncio
 import os
+import time
 
-from catalog import Service
+from catalog import Service, TtlCheck
 from catalog.balancer import Registered
 
 
@@ -14,6 +15,9 @@ async def answer(scope, receive, send):
         log = os.open(os.environ["POSTS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         os.write(log, body + b"\n")
         os.close(log)
+    if scope["path"] == "/fork" and not os.fork():
+        time.sleep(600)  # noqa: ASYNC251 - the child must not run the loop
+        os._exit(0)
     port = os.environ["PORT"].encode() if scope["path"] == "/" else b"%d" % os.getpid()
     headers = [(b"content-length", b"%d" % len(port))]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
@@ -22,7 +26,8 @@ async def answer(scope, receive, send):
 
 
 def app():
-    service = Service("web", port=int(os.environ["PORT"]))
+    checks = [TtlCheck(float(os.environ["TTL"]))] if "TTL" in os.environ else []
+    service = Service("web", port=int(os.environ["PORT"]), checks=checks)
     if "DRAIN" in os.environ:
         return Registered(answer, service, drain=float(os.environ["DRAIN"]))
     return Registered(answer, service)

@@ -1,6 +1,7 @@
 """All adapters follow the same rules, against small HTTP servers with scripted faults."""
 
 import asyncio
+import socket
 import ssl
 import subprocess
 import sys
@@ -14,22 +15,28 @@ import aiohttp
 import httpx
 import httpx2
 import pytest
+import requests
 import trio
 import trio.testing
 import trustme
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
+from urllib3 import Retry
 
 from benchmarks.cluster import free_ports
 from catalog import Service
 from catalog.balancer import BalancerConfig, Balancers
 from catalog.balancer.aiohttp import Middleware
+from catalog.balancer.balancer import DEADLINE_SECONDS_MIN
 from catalog.balancer.httpx import AsyncTransport, Transport
+from catalog.balancer.requests import Adapter
 from tests.catalog.balancer.conftest import (
     ADAPTERS,
     ERRORS,
     PATIENCE,
     by_aiohttp,
+    by_async_httpx,
+    by_async_httpx2,
     by_streaming_requests,
     wait_until,
 )
@@ -214,6 +221,98 @@ def test_an_instance_that_answers_with_errors_is_ejected(adapter, balancers, pro
     assert "a" == ejected(balancers)
 
 
+async def test_an_instance_that_misses_the_callers_deadlines_is_ejected(balancers, provide):
+    """The library has no timeout, so each request to the frozen instance is cancelled."""
+    frozen, _ = provide("a", "frozen"), provide("b")
+
+    async def cancel_when_frozen(scope, before):
+        while len(frozen.seen) == before:  # noqa: ASYNC110 - a thread changes it
+            await trio.sleep(0.01)
+        await trio.sleep(DEADLINE_SECONDS_MIN)
+        scope.cancel()
+
+    async with httpx.AsyncClient(transport=AsyncTransport(balancers), timeout=None) as http:
+        for _ in range(20):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(cancel_when_frozen, nursery.cancel_scope, len(frozen.seen))
+                await http.get("http://web/")
+                nursery.cancel_scope.cancel()
+
+    assert "a" == ejected(balancers)
+
+
+@pytest.mark.parametrize("kind", [ConnectionResetError, ValueError])
+def test_an_error_in_the_callers_upload_ejects_no_instance(adapter, balancers, provide, kind):
+    """A gateway passes on the body of a client that goes away."""
+    provide("a", "frozen")
+    provide("b", "frozen")
+
+    def upload():
+        yield b"text"
+        raise kind
+
+    async def async_upload():
+        for chunk in upload():
+            yield chunk
+
+    is_async = adapter.func in (by_async_httpx, by_async_httpx2, by_aiohttp)
+    with adapter(balancers) as send, pytest.raises((kind, *ERRORS)):
+        send("POST", "http://web/", async_upload() if is_async else upload())
+
+    assert "" == ejected(balancers)
+
+
+def session_with_retries(balancers, retries):
+    session = requests.Session()
+    session.mount("http://", Adapter(balancers, max_retries=retries))
+    return session
+
+
+def test_the_retries_of_urllib3_hide_no_error_responses(balancers, provide):
+    """They stay with one instance, and end with an exception."""
+    provide("a", 503)
+    provide("b")
+    with session_with_retries(balancers, Retry(1, status_forcelist=[503])) as session:
+        assert {"b"} == {session.get("http://web/").text for _ in range(30)}
+
+    assert "a" == ejected(balancers)
+
+
+def test_a_stream_that_urllib3_has_used_up_goes_to_no_other_instance(agent, balancers, provide):
+    """The instance dies during the upload, so the last error is a refused connection."""
+    others = []
+    with socket.create_server(("127.0.0.1", 0)) as dying:
+        agent.register(Service("web", id="a", port=dying.getsockname()[1]))
+
+        def upload():
+            yield b"text"
+            others.append(provide("b"))
+            wait_until(lambda: len(balancers["web"].endpoints) == 2)
+            dying.close()
+
+        with (
+            session_with_retries(balancers, 1) as session,
+            pytest.raises(requests.ConnectionError, match="may have been carried out"),
+        ):
+            session.put("http://web/", data=upload(), timeout=PATIENCE)
+
+    assert [] == others[0].seen
+
+
+async def test_a_probe_succeeds_if_the_caller_cancels_its_stream(balancers, provide):
+    """A stream of events has no other end."""
+    provide("a", "stream")
+    with suppress(OSError), balancers["web"].pick():
+        raise ConnectionResetError
+    async with httpx.AsyncClient(transport=AsyncTransport(balancers), timeout=PATIENCE) as http:
+        with trio.CancelScope() as scope:
+            async with http.stream("GET", "http://web/") as response:
+                scope.cancel()
+                await response.aread()
+
+    assert "" == ejected(balancers)
+
+
 def test_a_request_that_crashes_every_instance_has_three_attempts(adapter, balancers, provide):
     """The library adds no retries of its own, and the instances are not to blame."""
     servers = [provide(name, "silence") for name in "abcdefg"]
@@ -301,9 +400,9 @@ def test_a_websocket_outlasts_the_draining_of_its_instance(agent, balancers):
     """Its connection belongs to the caller, and is not idle."""
 
     async def echo(request):
-        await (socket := web.WebSocketResponse()).prepare(request)
-        await socket.send_str(await socket.receive_str())
-        return socket
+        await (peer := web.WebSocketResponse()).prepare(request)
+        await peer.send_str(await peer.receive_str())
+        return peer
 
     async def talk():
         async with (
@@ -311,13 +410,13 @@ def test_a_websocket_outlasts_the_draining_of_its_instance(agent, balancers):
             aiohttp.ClientSession(middlewares=[Middleware(balancers)]) as session,
         ):
             agent.register(Service("web", port=server.port or 0))
-            async with session.ws_connect("http://web/") as socket:
+            async with session.ws_connect("http://web/") as peer:
                 agent.drain("web")
                 await asyncio.to_thread(
                     wait_until, lambda: balancers["web"].statistics()[0].endpoint.problem
                 )
-                await socket.send_str("hello")
-                return await socket.receive_str()
+                await peer.send_str("hello")
+                return await peer.receive_str()
 
     assert "hello" == asyncio.run(talk())
 

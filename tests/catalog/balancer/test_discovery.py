@@ -199,7 +199,7 @@ def test_a_forked_worker_follows_the_registry_itself(agent):
 
 
 async def test_an_exception_ejects_the_instance_and_a_cancellation_does_not():
-    """A caller who gives up says nothing about the instance."""
+    """One caller who gives up says little about the instance."""
     balancer = Balancer("db")
     balancer.update([Endpoint("a", "10.0.0.1", 5432)])
     with trio.move_on_after(0):

@@ -44,7 +44,8 @@ def start(tmp_path):
         if server == "uvicorn":
             line += ["--factory", "provider:app", f"--port={port}", f"--app-dir={here}"]
         elif server == "hypercorn":
-            line += [f"{here}/provider:app()", f"--bind=127.0.0.1:{port}", "--workers=0"]
+            line += [f"{here}/provider:app()", f"--bind=127.0.0.1:{port}"]
+            line += [] if flags else ["--workers=0"]
         else:
             worker = "asgi" if server == "gunicorn asgi" else "uvicorn.workers.UvicornWorker"
             line += ["provider:app()", f"--bind=127.0.0.1:{port}", f"--pythonpath={here}"]
@@ -183,6 +184,39 @@ def test_ten_deployments_lose_no_request(start, agent, tmp_path, server):
 
     posts = (tmp_path / "posts").read_text().split()
     assert len(posts) == len(set(posts))
+
+
+def test_requests_wait_while_gunicorn_reloads_the_only_instance(start, agent):
+    """It stops the old worker before the new one is ready."""
+    load = Load()
+    server, port = start(agent.address, server="gunicorn")
+    with load.running(agent.address, PATIENCE):
+        load.wait_answers(port)
+        (old,) = workers_at(port)
+        server.send_signal(signal.SIGHUP)
+        wait_until(lambda: not is_running(old))
+        load.wait_answers(port)
+
+    assert {"GET": [], "POST": []} == load.errors
+
+
+def test_a_killed_worker_is_critical_although_its_child_lives(start, agent, monkeypatch):
+    """The child of a `fork`, such as one of a process pool, inherits all connections."""
+    monkeypatch.setenv("TTL", "600")
+    server, port = start(agent.address)
+    wait_until(lambda: agent.lookup("web").instances)
+    httpx.get(f"http://127.0.0.1:{port}/fork", timeout=PATIENCE)
+    server.kill()
+
+    wait_until(lambda: not agent.lookup("web").instances)
+
+
+def test_a_worker_of_hypercorn_says_that_it_cannot_drain(start, agent, capfd):
+    """Its master stops it without a signal."""
+    start(agent.address, "--workers=1", server="hypercorn")
+    wait_until(lambda: agent.lookup("web").instances)
+
+    assert "run Hypercorn with asyncio and `--workers 0`" in capfd.readouterr().err
 
 
 def test_a_second_sigterm_does_not_end_the_draining(start, agent, monkeypatch):
