@@ -241,9 +241,9 @@ class AgentConfig:
         if self.bind_wan is not None:
             places.append(("bind_wan", self.bind_wan, self.advertise_wan))
         for name, bind, advertise in places:
-            if advertise is None and parse_address(bind)[0] in WILDCARDS:
+            if parse_address(address := advertise or bind)[0] in WILDCARDS:
                 raise ConfigError(
-                    f"{name} {bind!r} listens on all interfaces: set "
+                    f"{address!r} stands for all interfaces: set "
                     f"{name.replace('bind', 'advertise')} to the address at which others reach it"
                 )
         if self.bind_wan is not None and not self.server:

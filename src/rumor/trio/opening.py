@@ -187,10 +187,10 @@ def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | 
         raise ConfigError(f"name={name!r}, advertise={advertise}: {error}") from error
     if cluster == "":
         raise ConfigError("cluster is empty; give it a name, or None for a cluster without a name")
-    if advertise is None and bind[0] in (*WILDCARDS, ""):
+    if (host := (advertise or bind)[0]) in (*WILDCARDS, ""):
         raise ConfigError(
-            f"bind={bind} is a wildcard, at which no member can be reached; set `advertise` to an "
-            "address of this machine",
+            f"the host {host!r} is a wildcard, at which no member can be reached; set `advertise` "
+            "to an address of this machine",
         )
     if advertise is not None and ":" in advertise[0] and ":" not in bind[0]:
         raise ConfigError(f"bind={bind} is IPv4 and advertise={advertise} is IPv6; bind to '::'")

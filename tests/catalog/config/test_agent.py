@@ -48,6 +48,7 @@ def test_an_invalid_address_is_refused(text):
         ({"bind": "127.0.0.1:70000"}, "bind must be host:port"),
         ({"bind": "::1:8300"}, "in brackets"),
         ({"bind": "0.0.0.0:8300"}, "set advertise"),
+        ({"advertise": "0.0.0.0:8300"}, "set advertise"),
         ({"join": "127.0.0.1:8300,nowhere"}, "join must be host:port"),
         ({"join": ["nowhere"]}, "join must be host:port"),
         ({"server": True}, "needs bootstrap_expect"),
