@@ -122,7 +122,9 @@ def compare(
 def answer_comparison(state: State, call: int, request: Compare) -> None:
     """Answer with ``Same`` or with the versions of this member's list."""
     reply: Reply = Same()
-    if request.fingerprint != own_fingerprint(state):
+    if request.fingerprint == own_fingerprint(state):
+        self_check.on_exchange_completed(state, Fault.STREAMS_IN)
+    else:
         versions = [
             version_of(peer)
             for peer in state.members
@@ -134,6 +136,7 @@ def answer_comparison(state: State, call: int, request: Compare) -> None:
 
 def answer_push(state: State, call: int, push: Push) -> None:
     """Store what was pushed; answer with what was requested, and with newer records."""
+    self_check.on_exchange_completed(state, Fault.STREAMS_IN)
     # The pushed events may displace those that the other member lacks, so these are taken first.
     found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
     events = tuple(filter(None, found))
@@ -175,6 +178,7 @@ def continue_exchange(state: State, request: PendingRequest, reply: Reply) -> bo
             return True
     elif isinstance(reply, Push):
         _store(state, reply)
+    self_check.on_exchange_completed(state, Fault.STREAMS_OUT)
     return False
 
 

@@ -18,6 +18,7 @@ side: a death that others report is a suspicion first (:mod:`rumor.core.updates`
 
 from __future__ import annotations
 
+from rumor.core.probe import ask_helpers
 from rumor.core.state import Due, State
 
 SILENCE_MIN = 2
@@ -44,14 +45,17 @@ def on_message(state: State) -> None:
 def on_late_step(state: State, pause: float) -> None:
     """Note that this process, or its machine, did not run for longer than a protocol period.
 
-    A probe that waits for its helpers is inconclusive, because their answers may have been lost.
-    Helpers that were not asked yet are asked now.
+    A probe that waits for its helpers asks again, because their answers may have been lost. Each
+    suspicion timeout restarts.
 
-    Each suspicion timeout restarts after its first pause. Later pauses only postpone it by their
-    `pause` seconds, so a member that pauses again and again still detects crashes.
+    Both happen only once, so a member that pauses again and again still detects crashes. Later
+    pauses only postpone a suspicion timeout by their `pause` seconds.
     """
-    if (Due.ACK, 0) not in state.schedule:
-        state.probe = None
+    probe = state.probe
+    if probe is not None and not probe.was_paused and (Due.ACK, 0) not in state.schedule:
+        probe.was_paused = True
+        probe.helpers.clear()
+        ask_helpers(state)
     for name, suspicion in state.suspicions.items():
         postponed = min(suspicion.started + pause, state.now)
         _set_start(state, name, postponed if suspicion.was_paused else state.now)

@@ -15,6 +15,9 @@ says so in a datagram, and the other member confirms it:
 Either end may be at fault, so these signs must come from several members. While there is such a
 sign, a stream is tried in each exchange interval, which confirms or disproves it. Both datagrams
 carry counts of user events, so that a member without streams still learns which it has missed.
+
+Only a complete exchange disproves them: its first messages are small, and also pass a link that
+drops large packets.
 """
 
 from __future__ import annotations
@@ -24,12 +27,17 @@ from collections import Counter
 from rumor.core.effects import Reachable, Send, Unreachable
 from rumor.core.messages import Address, Name, StreamFailed
 from rumor.core.state import Fault, State, is_live
+from rumor.core.suspicion import exchange_scale
 
 SIGNS_MIN = 6
 """Signs in a row that prove a fault. Fewer occur by chance where a third of all packets is lost."""
 
 WITNESSES_MIN = 3
 """Members with which streams must have failed; in a smaller cluster all others."""
+
+CALM_INTERVALS = 12
+"""Exchange intervals without a sign before a reported fault of streams can be disproved. Streams to
+some members may work all the time, as when a firewall stands between two groups."""
 
 
 def on_stream_failed(state: State, name: Name | None) -> None:
@@ -48,14 +56,22 @@ def on_report(state: State, source: Address, report: StreamFailed) -> None:
     note_sign(state, fault, report.source, witnesses=min(WITNESSES_MIN, state.members.others))
 
 
+def on_exchange_completed(state: State, fault: Fault) -> None:
+    """Disprove a fault of streams, unless it was reported and has had a sign lately."""
+    calm = CALM_INTERVALS * state.config.exchange_interval * exchange_scale(state.members.size)
+    if fault not in state.faults or state.now > state.faults[fault] + calm:
+        disprove(state, fault)
+
+
 def note_sign(state: State, fault: Fault, witness: Name, *, witnesses: int = 1) -> None:
     """Count a sign of a fault, which needs signs from this many different members."""
     if fault in state.faults:
+        state.faults[fault] = state.now
         return
     signs = state.signs.setdefault(fault, Counter())
     signs[witness] += 1
     if signs.total() >= SIGNS_MIN and len(signs) >= witnesses:
-        state.faults[fault] = None
+        state.faults[fault] = state.now
         state.effects.append(Unreachable(state.members.myself, fault.value))
 
 

@@ -90,11 +90,13 @@ class Fault(Enum):
     )
     STREAMS_IN = (
         "others reach it over UDP but not over TCP, so large records and missed events may not "
-        "be exchanged; check that no firewall blocks TCP to its port"
+        "be exchanged; check that no firewall blocks TCP to its port, and that large packets pass "
+        "(MTU)"
     )
     STREAMS_OUT = (
         "it reaches others over UDP but not over TCP, so large records and missed events may not "
-        "be exchanged; check that no firewall blocks its outgoing TCP connections"
+        "be exchanged; check that no firewall blocks its outgoing TCP connections, and that large "
+        "packets pass (MTU)"
     )
 
 
@@ -115,6 +117,8 @@ class Probe:
     """The helpers that were asked, and whether each has sent a nack."""
     ticket: int | None = None
     """The ``StreamPing`` that was sent in parallel to the ping requests."""
+    was_paused: bool = False
+    """True if helpers were asked again after a pause of this member."""
 
 
 @frozen
@@ -314,8 +318,8 @@ class State:
     """For each member, how many probes in a row it answered only indirectly."""
     signs: dict[Fault, Counter[Name]] = field(factory=dict)
     """The signs of each fault since it was last disproved, by the member that gave them."""
-    faults: dict[Fault, None] = field(factory=dict)
-    """The faults that were reported to the user."""
+    faults: dict[Fault, float] = field(factory=dict)
+    """The faults that were reported to the user, each with the time of its latest sign."""
     conflicts: dict[Name, float] = field(factory=dict)
     """The time from which a name that is used twice is reported again."""
     rivals: dict[Name, Address] = field(factory=dict)

@@ -311,13 +311,11 @@ def _on_event(state: State, event: Event) -> None:
                 lazy_push.on_ihaves(state, source, message, items)
         case RequestReceived(call, request):
             isolation.on_message(state)
-            self_check.disprove(state, Fault.STREAMS_IN)
             self_check.disprove(state, Fault.ADDRESS)
             _on_request(state, call, request)
         case ReplyReceived(ticket, reply):
             _end_ticket(state, ticket)
             isolation.on_message(state)
-            self_check.disprove(state, Fault.STREAMS_OUT)
             _on_reply(state, ticket, reply)
         case RequestFailed(ticket):
             _end_ticket(state, ticket)

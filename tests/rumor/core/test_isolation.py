@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from rumor.config import Config
 from rumor.core.effects import Failed, Joined, Recovered, Send, SendReply, SendRequest, Suspected
 from rumor.core.events import ReplyReceived, RequestReceived
@@ -147,6 +149,17 @@ def test_a_member_that_pauses_again_and_again_still_reports_a_failure() -> None:
         effects += bench.step(now=bench.now + 3)
 
     assert ["x"] == [n.member.name for n in only(Failed, effects)]
+
+
+@pytest.mark.parametrize("running", [0.1, 0.3, 0.7])
+def test_a_member_that_pauses_during_each_probe_still_reports_a_failure(running: float) -> None:
+    """It asks its helpers once more after a pause, and then suspects the target."""
+    bench = Bench("x", config=CALM)
+    effects = []
+    for _ in range(100):
+        effects += bench.run(bench.now + running) + bench.step(now=bench.now + 2.2)
+
+    assert [Suspected, Failed] == [type(n) for n in notifications(effects)]
 
 
 def test_a_second_suspension_does_not_count_against_the_suspect() -> None:

@@ -8,13 +8,16 @@ from random import Random
 import pytest
 import trio
 
-from rumor import JoinFailed, Reachable, Unreachable, open_agent
+from rumor import Config, JoinFailed, Reachable, Unreachable, open_agent
+from rumor.core.self_check import CALM_INTERVALS
 from rumor.core.state import Fault
 from rumor.testing import MemoryNetwork
 from rumor.trio.memory import MemoryPort
 from tests.rumor.trio.watched import Watched, open_cluster
 
 VICTIM = ("10.0.0.5", 7946)
+CALM = CALM_INTERVALS * Config().exchange_interval
+MTU = 1_400
 
 
 @pytest.fixture
@@ -75,7 +78,7 @@ async def test_a_member_behind_a_firewall_reports_it(autojump_clock, caplog, fir
         assert all("m4 unreachable" in text and "firewall" in text for text in warnings(caplog))
 
         firewall.clear()
-        await trio.sleep(60)  # the members soon have nothing to exchange
+        await trio.sleep(CALM + 30)  # the members soon have nothing to exchange
         assert "m4" in [one.member.name for one in victim.only(Reachable)]
         assert 0 == victim.agent.statistics().swim.unreachable
 
@@ -96,10 +99,69 @@ async def test_the_report_ends_in_an_idle_cluster(autojump_clock, firewall, faul
 
         if end == "firewall":
             firewall.clear()
+            await trio.sleep(CALM)
         else:
             await cluster.kill(other)
         await trio.sleep(30)
         assert 0 == victim.agent.statistics().swim.unreachable
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("owner", [0, 4])
+async def test_a_member_whose_large_packets_are_lost_reports_it(autojump_clock, monkeypatch, owner):
+    """Its streams open, and the small first messages of each exchange pass."""
+    dial = MemoryPort.dial
+
+    async def narrow_dial(port, to):
+        stream = await dial(port, to)
+        send_all, receive_some = stream.send_all, stream.receive_some
+
+        async def send_small(data):
+            if len(data) > MTU:
+                await trio.sleep_forever()
+            await send_all(data)
+
+        async def receive_small(max_bytes):
+            if max_bytes > MTU:
+                await trio.sleep_forever()
+            return await receive_some(max_bytes)
+
+        if VICTIM in (port.address, to):
+            stream.send_all, stream.receive_some = send_small, receive_small
+        return stream
+
+    async with open_cluster() as cluster:
+        *others, victim = members = await cluster.boot(5)
+        monkeypatch.setattr(MemoryPort, "dial", narrow_dial)
+        await members[owner].agent.publish("large", Random(1).randbytes(4_000))
+        await trio.sleep(200)
+
+        assert {True} == {"MTU" in cause for cause in causes(victim)}
+        assert [] == victim.only(Reachable)
+        assert [set()] * 4 == [causes(member) for member in others]
+
+
+@pytest.mark.long
+async def test_a_report_lasts_while_streams_to_another_group_fail(autojump_clock, monkeypatch):
+    """Streams within each group work all the time."""
+    dial = MemoryPort.dial
+
+    async def dial_within_group(port, to):
+        if (port.address in group) != (to in group):
+            await trio.sleep_forever()
+        return await dial(port, to)
+
+    async with open_cluster() as cluster:
+        members = await cluster.boot(6)
+        group = {member.agent.address for member in members[:3]}
+        monkeypatch.setattr(MemoryPort, "dial", dial_within_group)
+        await members[0].agent.publish("large", Random(1).randbytes(4_000))
+        await trio.sleep(300)
+
+        assert any(causes(member) for member in members)
+        for member in members:
+            assert len(causes(member)) == len(member.only(Unreachable))
+            assert [] == member.only(Reachable)
 
 
 async def test_one_failed_stream_between_two_members_is_not_taken_for_it(autojump_clock, firewall):
