@@ -563,6 +563,8 @@ async def test_pending_calls_fail_when_the_agent_closes(
         ({"name": "x" * 129}, "name"),
         ({"name": "a", "bind": ("0.0.0.0", 0)}, "advertise"),
         ({"name": "a", "advertise": ("example.org", 1)}, "advertise"),
+        ({"name": "a", "advertise": "0.0.0.0:7946"}, "is a wildcard"),
+        ({"name": "a", "bind": "[::]:0", "advertise": "[::]:7946"}, "is a wildcard"),
         ({"name": "a", "cluster": ""}, "cluster"),
         ({"name": "a", "keyring": bytes(16)}, "must be a `Keyring`"),
         ({"name": "a", "seeds": "127.0.0.1:1,nowhere"}, "not host:port"),
