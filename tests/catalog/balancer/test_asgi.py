@@ -94,7 +94,6 @@ def test_a_provider_says_that_its_agent_has_returned_as_another_cluster(
     service = Service("web", address="127.0.0.1", port=port)
     with ExitStack() as provider:
         with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
-            agent.put("founded", b"")  # before that there is no cluster for the provider to learn
             provider.enter_context(serving(Registered(nothing, service, agent=unused_address)))
             wait_until(lambda: agent.lookup("web").instances)
         with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
