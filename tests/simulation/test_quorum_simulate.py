@@ -614,6 +614,6 @@ def test_mistakes_in_the_arguments_get_clear_errors():
     with pytest.raises(ConfigError, match="does not inherit"):
         simulate(Duck, workload=count)
     assert "returned False" in found_in(Counter, invariant=lambda counter: counter.total < 5)
-    assert "nothing awaits" in found_in(Counter, invariant=lambda one: invariant(counter=one))
+    assert "or `await`" in found_in(Counter, invariant=lambda one: invariant(counter=one))
     assert "define it with `async def`" in found_in(Counter, lambda _client: None)
     assert "use `client.propose`" in found_in(Counter, buy_any)

@@ -17,7 +17,6 @@ from quorum.testing.history import History
 from quorum.testing.simulated_cluster import SimulatedCluster
 from quorum.trio.replica import Replica
 from quorum.trio.server import Server
-from quorumkit.simulation.run import started
 
 M = TypeVar("M")
 T = TypeVar("T")
@@ -105,18 +104,19 @@ class Client(Generic[M]):
         """Yield the server for one request, which travels over the network, as its answer does."""
         cluster, network = self._cluster, self._cluster.network
         name = self._next or self.random.choice(cluster.members.voters)
-        try:
-            await trio.sleep(network.delay)
-            if name not in cluster.servers:
-                raise Stopped(f"{name} is down; nothing was written: ask another server")  # noqa: TRY301
-            with trio.move_on_after(PATIENCE * cluster.config.election_timeout) as wait:
+        await trio.sleep(network.delay)
+        self._next = None
+        if name not in cluster.servers:
+            raise Stopped(f"{name} is down; nothing was written: ask another server")
+        with trio.move_on_after(PATIENCE * cluster.config.election_timeout) as wait:
+            try:
                 yield cluster.servers[name]
-                await trio.sleep(inf if network.loses() else network.delay)
-            if wait.cancelled_caught:
-                raise unanswered  # noqa: TRY301
-        except Exception as error:
-            self._next = error.leader if isinstance(error, NotLeader) else None
-            raise
+            except NotLeader as error:
+                self._next = error.leader
+                raise
+            await trio.sleep(inf if network.loses() else network.delay)
+        if wait.cancelled_caught:
+            raise unanswered
         self._next = name
 
 
@@ -124,11 +124,11 @@ async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable
     """Run one repetition of a workload; that of a replicated object in the process of a server."""
     cluster = client._cluster  # noqa: SLF001 - not a method, because it is not public
     if not cluster.has_replicas:
-        await started(lambda: workload(client))
+        await cluster.run.call(lambda: workload(client))
         return
     if not cluster.servers:
         raise Stopped("all servers are down")
     name = client.random.choice(list(cluster.servers))
     client._replica = cluster.replicas[name]  # noqa: SLF001
     with cluster.in_process_of(name):
-        await started(lambda: workload(client))
+        await cluster.run.call(lambda: workload(client))

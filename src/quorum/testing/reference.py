@@ -26,7 +26,7 @@ from quorum.machine.state_machine import (
 )
 from quorum.objects.replicated_object import Replicated
 from quorum.testing.differences import describe_difference, describe_results, is_call
-from quorumkit.simulation.run import Run, describe, require_not_false
+from quorumkit.simulation.run import Run, describe, require_passed
 
 STATES_KEPT_MAX: Final = 100
 """The newest states that are kept, to describe a difference. Older ones leave only a hash."""
@@ -110,7 +110,7 @@ class Reference:
     def _check_invariant(self, machine: StateMachine) -> None:
         if self._invariant is not None:
             with self._failing("Invariant"):
-                require_not_false(self._invariant, self._invariant(inside(machine)))
+                require_passed(self._invariant, self._invariant(inside(machine)))
 
     def _differs(self, name: NodeId, how: str) -> None:
         self.run.fail(

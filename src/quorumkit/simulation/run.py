@@ -102,12 +102,10 @@ class Run:
         task, end = trio.lowlevel.current_task(), "interrupted"
         try:
             with trio.CancelScope() as self._working[task]:
-                await started(work)
+                await self.call(work)
             end = self._cancelled_as if self._working[task].cancelled_caught else "completed"
         except* self.expected as errors:
             self.interruption = first_error(errors)
-            if hidden := _hidden_assertion(errors):
-                self.fail(f"Workload: {describe(hidden)}", hidden)
         except* Exception as errors:  # noqa: BLE001 - whatever a workload raises is a finding
             error = first_error(errors)
             self.fail(f"Workload: {describe(error)}", error)
@@ -115,6 +113,23 @@ class Run:
             del self._working[task]
             self.counts[end] += 1
         return end
+
+    async def call(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Call a workload; fail the run if it ends before it has handled a failed assertion.
+
+        A fault may interrupt a `finally` or an `except`, and Python does not tell which it was.
+        """
+        try:
+            await _started(work)
+        except BaseException as errors:
+            error = first_error(errors)
+            if (failed := _first_assertion(errors)) and failed is not error:
+                self.fail(
+                    f"Workload: {describe(failed)}\n  then {type(error).__name__} ended the "
+                    "workload; if you catch the assertion, wait and call only after its `except`",
+                    failed,
+                )
+            raise
 
     async def complete_all(self) -> None:
         """Cancel the workloads, and count them as completed: these are meant to run for ever."""
@@ -138,15 +153,20 @@ class Run:
         await trio.testing.wait_all_tasks_blocked()
 
 
-def _hidden_assertion(error: BaseException | None) -> AssertionError | None:
-    """Return the failed assertion that this error has replaced, as one in a `finally` does."""
-    if error is None or isinstance(error, AssertionError):
-        return error
-    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else (error.__context__,)
-    return next(filter(None, map(_hidden_assertion, inner)), None)
+def _first_assertion(error: BaseException) -> AssertionError | None:
+    """Return an assertion among this error, the members of groups, and the errors they replaced."""
+    found = [error]
+    for each in found:
+        if isinstance(each, AssertionError):
+            return each
+        members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+        found += [
+            one for one in (*members, each.__context__) if one is not None and one not in found
+        ]
+    return None
 
 
-def started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
+def _started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
     """Call a workload; raise `TypeError` if it is not async."""
     result = work()
     if not inspect.isawaitable(result):
@@ -159,26 +179,26 @@ async def objection(check: Callable[..., object], *subjects: object) -> Exceptio
     try:
         with trio.move_on_after(CHECK_SECONDS_MAX):
             result = check(*subjects)
-            require_not_false(check, await result if inspect.isawaitable(result) else result)
+            require_passed(check, await result if inspect.isawaitable(result) else result)
             return None
     except Exception as error:  # noqa: BLE001 - whatever it raises is its answer
         return first_error(error)
     return TimeoutError(f"the check still waits after {CHECK_SECONDS_MAX:.0f} virtual seconds")
 
 
-def require_not_false(check: Callable[..., object], result: object) -> None:
-    """Raise `AssertionError` for a check that has returned False instead of raising."""
+def require_passed(check: Callable[..., object], result: object) -> None:
+    """Raise unless a check has returned None or True: any other value may hide a failure."""
+    if result is None or result is True:
+        return
     name = getattr(check, "__name__", check)
     if result is False:
         raise AssertionError(f"{name} returned False")
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError(f"{name} returned a generator, which checks nothing: use `all` or `assert`")
     if inspect.iscoroutine(result):
         result.close()
-        raise TypeError(
-            f"{name} returned a coroutine that nothing awaits, so it checks nothing: add `await`, "
-            "or in an invariant call only functions that are defined with `def`"
-        )
+    raise TypeError(
+        f"{name} returned {result!r:.100}, must return None, True or False: use `assert`, or add "
+        "the missing `all`, `bool` or `await`"
+    )
 
 
 def describe(error: BaseException) -> str:

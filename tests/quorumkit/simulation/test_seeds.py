@@ -180,11 +180,67 @@ def test_an_expected_error_in_a_cleanup_hides_no_failed_assertion(simulate):
     assert "Workload: AssertionError in work" in failure_of(simulate, work)
 
 
-def test_an_outcome_that_is_a_generator_does_not_pass(simulate):
-    """Its checks would never run."""
-    said = failure_of(simulate, rest, outcome=lambda *states: (not one for one in states))
+def test_a_crash_in_a_cleanup_hides_no_failed_assertion(simulate):
+    """The cancellation replaces the assertion, also in a task of a nursery."""
+    calls = count()
 
-    assert "returned a generator" in said
+    async def check():
+        try:
+            raise AssertionError("mine")
+        finally:
+            await trio.sleep_forever()
+
+    async def work():
+        if next(calls) == 0:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(check)
+
+    said = failure_of(simulate, work, seconds=20)
+
+    assert re.search("Workload: AssertionError in check.*mine\n  then Cancelled ended", said)
+
+
+def test_an_assertion_may_be_caught_if_the_calls_follow_its_handler(simulate):
+    """The failure for a call inside the handler gives this advice."""
+    calls, fault = count(), EXPECTED[simulate.func]("a fault")
+
+    async def inside():
+        try:
+            await throw(AssertionError("not yet"))
+        except AssertionError:
+            await throw(type(fault)("another fault"))
+
+    async def after():
+        with suppress(AssertionError):
+            await throw(AssertionError("not yet"))
+        if next(calls) == 0:
+            await throw(fault)
+
+    assert "only after its `except`" in failure_of(simulate, inside)
+    assert simulate(after)["completed"] > 0
+
+
+def test_an_expected_error_may_be_taken_out_of_its_group(simulate):
+    """It then has the group as its context, and so the errors form a cycle."""
+    calls = count()
+
+    async def work():
+        try:
+            async with trio.open_nursery() as nursery:
+                if next(calls) == 0:
+                    nursery.start_soon(throw, trio.TooSlowError())
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from None
+
+    assert simulate(work)["completed"] > 0
+
+
+@pytest.mark.parametrize("result", [[False], (one for one in [False]), 0])
+def test_an_outcome_passes_only_with_none_or_true(simulate, result):
+    """Any other value may hide a failure, or checks that have never run."""
+    said = failure_of(simulate, rest, outcome=lambda *_states: result, seconds=0)
+
+    assert "must return None, True or False" in said
 
 
 def test_an_outcome_that_forgets_to_await_its_check_does_not_pass(simulate):
@@ -193,7 +249,7 @@ def test_an_outcome_that_forgets_to_await_its_check_does_not_pass(simulate):
     async def outcome(*_states):
         return throw(AssertionError("mine"))
 
-    assert "nothing awaits" in failure_of(simulate, rest, outcome=outcome)
+    assert "or `await`" in failure_of(simulate, rest, outcome=outcome)
 
 
 def test_a_failure_of_pytest_gets_its_seed(simulate):
