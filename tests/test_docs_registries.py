@@ -2,7 +2,6 @@
 
 import os
 import re
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
@@ -12,6 +11,7 @@ import pytest
 
 from catalog import AgentConfig, blocking
 from catalog.cluster.operator import Health
+from quorum.bench.cluster import free_ports
 from tests.catalog.balancer.conftest import wait_until
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
@@ -47,14 +47,6 @@ def running(*words, **variables):
             yield process
         finally:
             process.kill()
-
-
-def free_ports(count):
-    with ExitStack() as stack:
-        sockets = [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
-        ]
-        return [one.getsockname()[1] for one in sockets]
 
 
 def test_the_registry_runs_in_one_process():

@@ -7,7 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.test_docs_registries import DOCS, blocks, free_ports
+from quorum.bench.cluster import free_ports
+from tests.test_docs_registries import DOCS, blocks
 
 PAGE = (DOCS / "embedding.md").read_text()
 

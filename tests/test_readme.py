@@ -14,7 +14,7 @@ import pytest
 import catalog
 import quorum
 import rumor
-from tests.test_docs_registries import free_ports
+from quorum.bench.cluster import free_ports
 
 ROOT = Path(__file__).resolve().parent.parent
 README = (ROOT / "README.md").read_text("utf-8")

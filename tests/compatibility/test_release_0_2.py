@@ -74,7 +74,7 @@ async def test_a_catalog_agent_refuses_its_directory(refused_release, name):
 
 def test_a_raft_server_is_refused(refused_release):
     """The error names the version of that release."""
-    with pytest.raises(quorum.WrongCluster, match=r"speaks version 6 of .*refused; upgrade"):
+    with pytest.raises(quorum.WrongCluster, match=r"speaks version 6 of .*refused; .*new cluster"):
         messages.WIRE["raft-hello"].decode(greeting(refused_release, "raft-hello"))
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import runpy
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -137,3 +139,16 @@ def test_a_node_is_added_over_tls(start, tmp_path):
     ctl._store.call(lambda client: client.add_member("c", address), 30)
 
     assert new.get_cluster().leader.name == "a"
+
+
+def test_a_missing_driver_is_named():
+    """Patroni leaves the choice of a driver to the user, and so installs none."""
+    program = (
+        "import runpy, sys; sys.modules.update(psycopg=None, psycopg2=None); "
+        "runpy.run_module('quorum_patroni', run_name='__main__')"
+    )
+    line = [sys.executable, "-c", program, "validate", "patroni.yml"]
+
+    done = subprocess.run(line, capture_output=True, text=True, check=False)
+
+    assert done.stderr.startswith("error: Patroni needs a PostgreSQL driver")

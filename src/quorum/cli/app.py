@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Sequence
+from importlib.metadata import version
 from typing import Final
 
 from quorum.cli import backup, bench, inspect, members, recover, replace, serve, sqlite
@@ -24,6 +26,9 @@ COMMANDS: Final = {
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command, and return its exit status."""
     parser = ArgumentParser(prog="quorum", description=__doc__)
+    parser.add_argument(
+        "--version", dest="show_version", action="store_true", help="show the version"
+    )
     commands = parser.add_subparsers(title="commands", dest="command", metavar="COMMAND")
     for name, (module, summary) in COMMANDS.items():
         command = commands.add_parser(
@@ -34,6 +39,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         )
         module.add_arguments(command)
     options = parser.parse_args(arguments)
+    if options.show_version:
+        sys.stdout.write(f"quorum (quorumkit) {version('quorumkit')}\n")
+        return 0
     if options.command is None:
         parser.print_help()
         return 0

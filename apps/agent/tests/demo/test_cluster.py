@@ -14,9 +14,9 @@ from catalog_agent.demo.cluster import Cluster
 from catalog_agent.demo.load import Ledger, Writer, value_of
 from catalog_agent.demo.processes import Supervisor
 from catalog_agent.demo.scene import Scene
-from catalog_agent.demo.site import free_port
 from catalog_agent.demo.verify import count_lost
 from catalog_agent.registry import open_agent
+from quorum.bench.cluster import free_ports
 
 LIMIT_SECONDS = 60
 HOST = "127.0.0.1"
@@ -55,7 +55,7 @@ async def test_a_lost_or_altered_write_is_counted(agent: Agent, consistency: Con
 async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> None:
     """It switches to the next agent if one does not answer, and stops on request."""
     ledger = Ledger()
-    nobody = f"{HOST}:{free_port()}"
+    nobody = f"{HOST}:{free_ports(1)[0]}"
     writer = Writer("w0", ledger, lambda: [nobody, agent.address], first=0)
     async with trio.open_nursery() as nursery:
         with trio.fail_after(LIMIT_SECONDS):
@@ -81,8 +81,10 @@ async def test_a_port_that_was_taken_meanwhile_is_replaced(
         stranger.bind((HOST, 0))
         stranger.listen()
         taken = stranger.getsockname()[1]
-        ports = [free_port(), taken]
-        monkeypatch.setattr(site, "free_port", lambda: ports.pop(0) if ports else free_port())
+        ports = [free_ports(1)[0], taken]
+        monkeypatch.setattr(
+            site, "free_ports", lambda n: [ports.pop(0)] if ports else free_ports(n)
+        )
         cluster = Cluster(supervisor, Scene(), size=3)
         with trio.fail_after(LIMIT_SECONDS):
             await cluster.start()

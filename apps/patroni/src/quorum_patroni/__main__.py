@@ -11,7 +11,6 @@ from pathlib import Path
 import patroni
 import trio
 import yaml
-from patroni import config, exceptions, validator
 
 from quorum import ConfigError, QuorumError, open_replica
 from quorum.batteries import Leases
@@ -71,6 +70,13 @@ def _load(path: Path) -> Settings:
 
 def _validate(path: Path) -> None:
     """Check our section, and the others with Patroni's schema, which lists only its own stores."""
+    try:
+        from patroni import config, exceptions, validator  # noqa: PLC0415 - these need a driver
+    except ImportError as error:
+        raise ConfigError(
+            f"Patroni needs a PostgreSQL driver ({error}), so nothing was checked: install "
+            "psycopg2-binary or psycopg[binary]"
+        ) from None
 
     def problems(found: dict[str, object]) -> list[str]:
         return list(validator.schema(found)) if "postgresql" in found else []

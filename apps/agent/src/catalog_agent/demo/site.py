@@ -2,41 +2,17 @@
 
 from __future__ import annotations
 
-import secrets
-import socket
-
 from attrs import define, field
 
 from catalog_agent.demo.relay import Relay
+from quorum.bench.cluster import free_ports
 
 HOST = "127.0.0.1"
-PORTS = range(20_000, 30_000)
-"""A range below the ephemeral ports, so that outgoing connections cannot take them."""
-_GIVEN: set[int] = set()
-"""A port stays free until its process has started, and must not be given to another meanwhile."""
-
-
-def free_port() -> int:
-    """Return a new port that is free at this moment, for TCP and for UDP."""
-    while True:
-        port = secrets.choice(PORTS)
-        with (
-            socket.socket(socket.AF_INET, socket.SOCK_STREAM) as stream,
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams,
-        ):
-            try:
-                stream.bind((HOST, port))
-                datagrams.bind((HOST, port))
-            except OSError:
-                continue
-        if port not in _GIVEN:
-            _GIVEN.add(port)
-            return port
 
 
 def free_address() -> str:
-    """Return an address with a `free_port`."""
-    return f"{HOST}:{free_port()}"
+    """Return an address whose port is free at this moment, for TCP and for UDP."""
+    return f"{HOST}:{free_ports(1)[0]}"
 
 
 @define
