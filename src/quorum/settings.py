@@ -35,7 +35,7 @@ from quorum.errors import ConfigError
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls
 from quorum.storage.journal_storage import JournalStorage
-from quorumkit.addresses import Address, parse_address
+from quorumkit.addresses import Address, address_list, parse_address
 from quorumkit.settings import make, read
 
 __all__ = ["Parts", "Settings", "load_settings"]
@@ -58,13 +58,24 @@ class Parts(TypedDict):
 def parse_members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
     """Return the addresses by name, from a table or a text like `n1=host:port,n2=host:port`."""
     if isinstance(value, str):
-        value = dict(part.strip().partition("=")[::2] for part in value.split(",") if part)
+        pairs = [part.partition("=")[::2] for part in address_list(value)]
+        if len(dict(pairs)) < len(pairs):
+            raise ConfigError(
+                f"members is {value!r}, which repeats a name: give each server its own"
+            )
+        return dict(pairs)
     if not isinstance(value, Mapping):
         raise ConfigError(
             f"members is {value!r:.100}, must be a table with a name and an address in each line, "
             f'such as n1 = "10.0.0.1:8300"'
         )
     return dict(value)
+
+
+def _directory(value: str | Path) -> Path:
+    if value == "":  # as from an unset variable; `Path` would take the working directory
+        raise ConfigError("directory is empty, must be the path of this server's own directory")
+    return Path(value)
 
 
 def _check_text(_: Settings, attribute: Attribute[str], value: object) -> None:
@@ -80,7 +91,7 @@ class Settings:
     """The server's name, which is unique in its cluster."""
     cluster: str = field(validator=_check_text)
     """The cluster's name. Servers of other clusters are refused."""
-    directory: Path = field(converter=Path)
+    directory: Path = field(converter=_directory)
     """The directory for this server's journal and snapshots, which must contain nothing else."""
     members: Mapping[NodeId, str] = field(factory=dict, converter=parse_members)
     """The members with which the cluster is bootstrapped, and their present addresses

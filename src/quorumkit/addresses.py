@@ -23,6 +23,8 @@ def parse_address(text: str) -> Address:
 
     """
     host, colon, port = text.rpartition(":")
+    if "://" in text:
+        raise ValueError(f"{text!r} is a URL: write only host:port, such as 10.0.0.1:8300")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:

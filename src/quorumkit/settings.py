@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import tomllib
 from collections.abc import Container
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from attrs import NOTHING, fields
+
+_SERVICE_LINK: Final = re.compile(r"_(PORT|SERVICE_HOST)(_|$)")
+"""Kubernetes sets such variables for each service, whose name may begin like our prefix."""
 
 
 def read(
@@ -56,11 +60,13 @@ def _read_file(path: Path, error: type[Exception]) -> dict[str, Any]:
 def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for variable, text in os.environ.items():
+        if not variable.startswith(prefix) or _SERVICE_LINK.search(variable):
+            continue
         name = variable.removeprefix(prefix).lower()
         table, _, rest = name.partition("_")
-        if variable.startswith(prefix) and table in tables:
+        if table in tables:
             found.setdefault(table, {})[rest] = _value(text)
-        elif variable.startswith(prefix):
+        else:
             found[name] = text
     return found
 

@@ -148,3 +148,25 @@ def test_errors_name_their_sources(file, monkeypatch):
     monkeypatch.setenv("QUORUM_COLOUR", "red")
     with pytest.raises(ConfigError, match=r"QUORUM_\.\.\. and .*shop.toml has no setting 'colour'"):
         load_settings(file)
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "text"),
+    [
+        ("QUORUM_MEMBERS", "n1=10.0.0.1:8300,n1=10.0.0.2:8300", "repeats a name"),
+        ("QUORUM_DIRECTORY", "", "directory is empty"),
+    ],
+)
+def test_a_mistake_in_a_template_starts_no_other_cluster(file, monkeypatch, variable, value, text):
+    """Each server would be a cluster of its own, or would start without its data."""
+    monkeypatch.setenv(variable, value)
+    with pytest.raises(ConfigError, match=text):
+        load_settings(file)
+
+
+def test_the_variables_of_a_kubernetes_service_are_no_settings(file, monkeypatch):
+    """Each pod gets them, from the day on which somebody makes a service `quorum-raft`."""
+    for service in ("QUORUM", "QUORUM_RAFT"):
+        for name in ("PORT", "PORT_80_TCP_ADDR", "SERVICE_HOST", "SERVICE_PORT_HTTP"):
+            monkeypatch.setenv(f"{service}_{name}", "tcp://10.0.0.9:80")
+    assert SETTINGS == load_settings(file)

@@ -30,6 +30,7 @@ def test_an_address_is_read_and_written(text, address):
         ("host:http", "is not host:port"),
         ("host:٨٣", "is not host:port"),
         ("::1:8300", "in brackets"),
+        ("http://host:8300", "is a URL"),
         ("host:70000", "port 70000"),
         ("no..host:8300", "is not a host name"),
         ("two words:8300", "is not a host name"),

@@ -38,6 +38,8 @@ def _patterns(value: Sequence[str]) -> tuple[str, ...]:
 
 def optional_path(value: Path | str | None) -> Path | None:
     """Convert a setting that names a file."""
+    if value == "":  # as from an unset variable; `Path` would take the working directory
+        raise ConfigError("the path of a file or directory is empty: give one, or omit the setting")
     return None if value is None else Path(value)
 
 

@@ -44,7 +44,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 0
     if options.command is None:
         parser.print_help()
-        return 0
+        return 2
     module, _ = COMMANDS[options.command]
     status: int = module.run(options)
     return status

@@ -84,7 +84,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add = parser.add_argument
     add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
-    add("--data-dir", dest="directory", type=Path, help="this server's own directory")
+    add("--data-dir", dest="directory", help="this server's own directory")
     add("--name", help="by default the member whose address is --listen")
     add("--listen", metavar="HOST:PORT", help="for servers and clients; by default as in --members")
     add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")

@@ -320,9 +320,10 @@ class Applier:
                 f"{run.last}; its state can no longer be trusted, the server stops: free memory "
                 f"or disk space, or correct the machine. After a restart it applies them again"
             ) from error
-        if len(results) != len(run.terms):
+        count = len(results) if hasattr(results, "__len__") else "no list of"
+        if count != len(run.terms):
             raise MachineFailed(
-                f"the state machine returned {len(results)} results for {len(run)} commands, "
+                f"the state machine returned {count} results for {len(run)} commands, "
                 f"entries {run.first} to {run.last}; the server stops: correct the machine, then "
                 f"restart it"
             )

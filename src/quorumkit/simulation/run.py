@@ -22,6 +22,7 @@ LIBRARIES: Final = (
     "rumor",
     "catalog",
     "trio",
+    "outcome",
     "asyncio",
     "contextlib",
     "_pytest",

@@ -69,6 +69,7 @@ def test_an_invalid_address_is_refused(text):
         ({"bind_wan": "127.0.0.1:8302"}, "bind_wan is for servers"),
         ({"retry_join_wan": ["127.0.0.1:8302"]}, "need bind_wan"),
         ({"retry_join": ["10.0.0.1:8300"]}, "addresses belong in join"),
+        ({"data_dir": ""}, "directory is empty"),
         ({"hold": "7s"}, "hold must be a number of seconds"),
     ],
 )

@@ -619,10 +619,11 @@ async def test_a_failed_server_stops_leading_while_its_block_cleans_up(
     assert successor is not None
 
 
-async def test_a_machine_with_too_few_results_stops_its_server(autojump_clock, machine):
+@pytest.mark.parametrize("results", [[], None])
+async def test_a_machine_with_too_few_results_stops_its_server(autojump_clock, machine, results):
     """Results could no longer be given to the right callers."""
-    machine.apply = lambda entries: []
-    with pytest.raises(MachineFailed, match="0 results for 1 commands"):  # noqa: PT012 - the block is the point
+    machine.apply = lambda entries: results
+    with pytest.raises(MachineFailed, match=" results for 1 commands"):  # noqa: PT012 - the block is the point
         async with open_server(
             "ann",
             machine,

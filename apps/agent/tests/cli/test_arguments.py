@@ -42,6 +42,7 @@ COMMANDS = (
         ("agent --bootstrap-expect 0 --server", "not a number of 1 or more"),
         ("agent --bootstrap-expect 3", "add --server"),
         ("agent --server", "--data-dir"),
+        ("agent --server --data-dir=", "the path is empty"),
         ("agent --server --bootstrap-expect 99", "at most"),
         ("agent --dev --server", "leave --server out"),
         ("agent --dev --join 127.0.0.1:1", "leave --join out"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from math import nan
+from pathlib import Path
 from typing import Annotated, TypeAlias
 
 from cyclopts import Parameter, Token
@@ -86,6 +87,13 @@ def duration(most: float = 3600.0, *, zero: bool = False) -> Parameter:
     return _one(parse, "SECONDS")
 
 
+def _directory(text: str) -> Path:
+    if not text:  # as from an unset variable; `Path` would take the working directory
+        raise ValueError("the path is empty")
+    return Path(text)
+
+
+Directory: TypeAlias = Annotated[Path, _one(_directory, "PATH")]
 Count: TypeAlias = Annotated[int, _whole_number(1)]
 Index: TypeAlias = Annotated[int, _whole_number(0)]
 Seconds: TypeAlias = Annotated[float, duration()]

@@ -24,6 +24,7 @@ from catalog_agent.cli.parameters import (
     Addresses,
     AddressOrSocket,
     Count,
+    Directory,
     Seconds,
     Seeds,
 )
@@ -87,7 +88,7 @@ class Flags:
     server: bool = False
     serverless: bool = False
     bootstrap_expect: Count | None = None
-    data_dir: Path | None = None
+    data_dir: Directory | None = None
     bind: Address = DEFAULT_AGENT
     advertise: Address | None = None
     join: Seeds = ()
