@@ -11,6 +11,7 @@ second table would make that of a single command a quarter larger.
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterator, Sequence
@@ -74,6 +75,9 @@ _COMPUTED_INDEXES: Final = """
 """
 """Selects the indexes with a condition, an expression, or a generated column that is not stored."""
 
+_NOT_UNDERSTOOD: Final = re.compile("malformed database schema|(unknown|no such) function")
+"""Matches the errors of a build that lacks what a definition uses."""
+
 
 def create_state_table(run: Callable[..., object], schema: str | None, version: int = 1) -> None:
     """Add our table to a database. Without a schema, the first server's class supplies it."""
@@ -104,6 +108,18 @@ class DatabaseMachine(StoredSessions):
 
     def open(self, directory: Path | None) -> Index:
         """See `OnDisk`."""
+        try:
+            return self._open_files(directory)
+        except sqlite3.DatabaseError as error:
+            if not _NOT_UNDERSTOOD.match(str(error)):
+                raise
+            raise MachineTooOld(
+                f"SQLite {self._commands.build} does not understand the tables in {directory}: "
+                f"{error}. Nothing was changed: start this server with the build and the "
+                f"`prepare_connection` that it had before. If it has those, the file is damaged"
+            ) from error
+
+    def _open_files(self, directory: Path | None) -> Index:
         self._files = self._commands.files = Files(directory, self._prepare)
         self._commands.in_thread = directory is not None
         if directory is None:  # the simulator closes no machine

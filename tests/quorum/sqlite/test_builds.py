@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -25,6 +25,7 @@ from tests.quorum.sqlite.shop import (
     Shop,
     ShopWithPrices,
     apply,
+    closed,
     run,
     select,
     start_cluster,
@@ -192,6 +193,23 @@ def test_another_build_computes_the_entries_of_indexes_again(tmp_path, monkeypat
     assert [[2.5]] == select(machine, query)
     apply(machine, 2, run("DELETE FROM t WHERE a > 0"))
     machine.close()
+
+
+@pytest.mark.parametrize("expression", ["newer(name)", "name NEWER SYNTAX"])
+def test_a_build_that_lacks_what_an_index_uses_says_so(tmp_path, monkeypatch, expression):
+    """The usual advice is to begin with an empty directory, which would lose sound data."""
+    machine = start_machine(tmp_path)
+    apply(machine, 1, run("CREATE INDEX i ON items (lower(name))"))
+    machine._writer.run("PRAGMA writable_schema = ON")
+    definition = f"CREATE INDEX i ON items ({expression})"
+    machine._writer.run("UPDATE sqlite_schema SET sql = ? WHERE name = 'i'", definition)
+    machine.close()
+    monkeypatch.setattr(calls, "own_build", lambda: "older")
+    with (
+        closing(closed(Shop)) as machine,
+        pytest.raises(MachineTooOld, match="start this server with the build"),
+    ):
+        machine.open(tmp_path)
 
 
 def free_address() -> str:

@@ -11,7 +11,7 @@ from attrs import define
 
 import quorum
 from benchmarks.cluster import free_ports
-from quorum import Unavailable, blocking, command
+from quorum import Unavailable, blocking, command, migration
 from quorum.net import client_port
 from quorum.sqlite import Database
 from quorum.trio.remote import client as client_module
@@ -104,6 +104,32 @@ async def test_slow_calls_outlast_the_inner_timeouts_and_each_other(tmp_path, nu
         MAY_END.set()
 
     assert RUNS == ["query", "command"]
+
+
+@pytest.mark.usefixtures("one_old_server")
+async def test_a_slow_migration_is_not_rehearsed_again_and_again(tmp_path):
+    """Each attempt would pause the writes. A write that waits meanwhile does not interrupt it."""
+
+    class NextSales(Sales):
+        @migration(2)
+        def convert(self) -> None:
+            RUNS.append("migration")
+            MAY_END.wait(30)
+
+    address, options = parts(tmp_path)
+    async with (
+        quorum.open_replica("a", NextSales(), **options),
+        quorum.connect(address, timeout=60) as client,
+        trio.open_nursery() as calls,
+    ):
+        calls.start_soon(client.upgrade, 2)
+        while not RUNS:  # noqa: ASYNC110 - another thread adds to it
+            await trio.sleep(0.01)
+        calls.start_soon(client.do, Sales.add, "red", 1)
+        await trio.sleep(1)
+        MAY_END.set()
+
+    assert RUNS == ["migration"] * 2  # the rehearsal, and the switch
 
 
 async def test_a_read_ends_with_the_timeout_of_its_replica(tmp_path):

@@ -59,7 +59,7 @@ class _Line:
         self.batches: dict[int, Batch] = {}
         """The batches under way, which may be answered in parts."""
         self.reads: set[int] = set()
-        """The numbers of the reads under way. The server would stop their queries at the end."""
+        """The reads and upgrades under way, by number. The end would stop their work."""
 
     async def exchange(self, number: int, pack: Callable[[], bytes]) -> Any:
         """Send a request and return its reply; raise `Unavailable` if it could not be sent."""
@@ -174,7 +174,7 @@ class Channel:
         view.move_to(self._cluster_id)
         if batch:
             line.batches[number] = batch
-        if fields[0] in ("read", "watch"):
+        if fields[0] in ("read", "watch", "upgrade"):
             line.reads.add(number)
         try:
             with trio.fail_at(deadline):

@@ -54,7 +54,7 @@ TIMEOUT: Final = 15.0
 
 REPEAT_SECONDS: Final = 15.0
 """A request without a reply for so long is sent to the next server, where it has no second effect.
-That is not done with a read, whose query would begin again."""
+That is not done with a read or an upgrade, whose query or rehearsal would begin again."""
 
 
 @frozen
@@ -198,8 +198,10 @@ class Client:
 
     async def upgrade(self, version: int) -> None:
         """See `Server.upgrade`."""
+        calls = self._calls
+        attempt = partial(calls.channel.request, calls.view, calls.timeout, "upgrade", version)
         try:
-            await self._calls.retry(partial(self._calls.attempt, "upgrade", version))
+            await calls.retry(attempt)
         except CommandFailed as failed:
             raise as_own_type(failed) from None
 
