@@ -94,6 +94,12 @@ REFUSED = {
     ),
     "a field without a default": Change(attrs_row(), attrs_row(id=(str, attrs.NOTHING))),
     "a renamed field": Change(attrs_row(port=PORT), attrs_row(http_port=(int, 8080))),
+    "a removed field": Change(attrs_row(port=PORT), attrs_row()),
+    "a removed member of an enum": Change(
+        attrs_row(id=(NewKind | None, None)),
+        attrs_row(id=(Kind | None, None)),
+    ),
+    "a removed member of a union": Change(attrs_row(port=(int | None, 80)), attrs_row(port=PORT)),
     "another type": Change(
         attrs_row(port=(tuple[int, ...], ())), attrs_row(port=(tuple[str, ...], ()))
     ),
@@ -277,6 +283,34 @@ async def test_a_release_that_would_change_data_does_not_run(
 
     errors = (quorum.MachineTooOld, catalog.AgentFailed, catalog.StartError)
     with pytest.raises(errors, match=r"in this release `.*(port|id).*` in .* data is intact"):
+        await upgrade()
+
+
+@both
+@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
+async def test_a_release_without_a_command_does_not_run(
+    autojump_clock, monkeypatch, package, snapshot
+):
+    """Nobody has used it yet. But the others accept it, and would stop all servers that lack it."""
+    row, release = attrs_row(), package.release
+
+    def without_add(row: Any) -> Any:
+        made = release(row)
+        if package is Features:
+            return attrs.evolve(made, commands=[])
+        del made.add
+        return made
+
+    async def upgrade() -> None:
+        async with package.open(row) as servers:
+            await trio.sleep(2)
+            if snapshot:
+                await servers.server("s1").take_snapshot()
+            monkeypatch.setattr(servers, "release", without_add)
+            await roll_out(servers, row, "s1")
+
+    errors = (quorum.MachineTooOld, catalog.AgentFailed, catalog.StartError)
+    with pytest.raises(errors, match=r"in this release `add` is missing.* data is intact"):
         await upgrade()
 
 

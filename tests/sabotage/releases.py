@@ -19,7 +19,7 @@ def new_fields_written(patch):
     patch.setattr(SchemaInForce, "write", lambda _self, _key, plain: plain)
 
 
-@broken(Named(f"{TESTS}::test_a_cluster_that_began_with_the_new_release_can_go_back"))
+@broken(Named(f"{TESTS}::test_two_releases_may_send_their_first_commands_at_once"))
 def new_fields_not_skipped(patch):
     """Stops an old release at a new field that has its default."""
     patch.setattr(SchemaInForce, "read", lambda _self, _key, plain: plain)
@@ -100,5 +100,5 @@ def first_command_does_not_wait(patch):
     Named("tests/compatibility/test_changes.py::test_a_release_that_would_change_data_does_not_run")
 )
 def replacements_overlooked(patch):
-    """Runs a release that has renamed a field, changed a type or renumbered an enum."""
-    patch.setattr("quorum.objects.schema_in_force._replacements", lambda *_: ())
+    """Runs a release that has removed a field, changed a type or renumbered an enum."""
+    patch.setattr("quorum.objects.schema_in_force._LOST", {})

@@ -56,14 +56,12 @@ class Expiry:
     async def _answer(self, request: RenewRow) -> bool:
         await self._confirm()
         table = self._db.tables.get(request.table)
-        if table not in self._clocks:
-            raise ValueError(
-                f"the servers have no table {request.table!r} whose rows expire, so nothing was "
-                f"renewed: declare it with `ttl`"
-            )
+        if table is None:
+            raise ValueError(f"the servers have no table {request.table!r}; nothing was renewed")
         rows = self._db[table].where(KEY, request.key)
         exists = any(table.shown(row, request.caller) is not None for row in rows)
-        return exists and self._clocks[table].renew(request.key, now=self._now())
+        clock = self._clocks.get(table)  # the sender's release may be the first with a `ttl`
+        return exists and (clock is None or clock.renew(request.key, now=self._now()))
 
     async def renew(self, table: BaseTable[Any, Any], key: str) -> bool:
         """See `Registry.renew`; raise `NotLeader` unless this server leads."""

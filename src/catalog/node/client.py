@@ -100,6 +100,11 @@ class Registry(ABC):
             Unavailable: no leader was reached. Nothing expires while there is none.
 
         """
+        if table.ttl is None:
+            raise ValueError(
+                f"the rows of table {table.name!r} do not expire, so nothing was renewed: declare "
+                f"it with `ttl`"
+            )
         try:
             return await self.ask(RenewRow(table.name, key))
         except Indeterminate as error:  # a renewal writes nothing

@@ -51,9 +51,9 @@ class Feature:
     """The constructors of the parts that run on each server, once it takes part in Raft."""
     on_leader: Sequence[LeaderWork] = field(default=(), kw_only=True)
     """Work for the leader. Each function runs after an election, after changes of the members,
-    and after the restore of a backup. It returns the seconds until it is due anyway, or `None`.
-    After an error it is repeated. It begins only when the leader's tables have all acknowledged
-    writes, and is cancelled when the leadership ends."""
+    after the restore of a backup, and when a release comes into force. It returns the seconds
+    until it is due anyway, or `None`. After an error it is repeated. It begins only when the
+    leader's tables have all acknowledged writes, and is cancelled when the leadership ends."""
 
     def __attrs_post_init__(self) -> None:
         if "," in self.name or ":" in self.name:  # they separate features and versions in gossip

@@ -29,6 +29,7 @@ from catalog.store.machine import machine_of
 from catalog.store.query import Query
 from catalog.store.replica import Replica
 from catalog.store.store import ReplicatedStore
+from catalog.store.topics import WHOLE_STORE
 from catalog.watch.server import Subscriptions
 from quorum.trio.releases import RELEASE_SECONDS
 from quorumkit.nursery import background_tasks
@@ -43,8 +44,6 @@ LeaderWork: TypeAlias = Callable[["RunningServer"], Awaitable[float | None]]
 
 FAULT_SECONDS: Final = 5.0
 """Pause after an unexpected error in `Feature.on_leader`."""
-RESTORES: Final = ("", "", "")
-"""The topic of no table. Only a restore, which wakes the readers of all topics, changes it."""
 
 SERVER_REQUESTS: Final = tuple(
     kind
@@ -167,11 +166,11 @@ class RunningServer:
             work: returns the seconds until it is due again. It also runs after each election,
                 once `db` has all earlier writes, and it is cancelled when the leadership ends.
             wait_change: waits for a change that makes the work due; by default, of the members,
-                or a restore.
+                a restore, or a release that comes into force.
             collect: seconds to wait for further changes after the first one.
 
         """
-        wait_change = wait_change or self._wait_members_or_restore
+        wait_change = wait_change or self._wait_members_or_store
         await repeat_while_leading(self.raft, work, wait_change=wait_change, collect=collect)
 
     async def run(self) -> None:
@@ -191,13 +190,13 @@ class RunningServer:
         await self.raft.wait_applied(1)
         self.replica.epoch = self.raft.statistics().cluster_id
 
-    async def _wait_members_or_restore(self) -> None:
+    async def _wait_members_or_store(self) -> None:
         with trio.CancelScope() as scope:
-            self.db.attach(RESTORES, scope.cancel)
+            self.db.attach(WHOLE_STORE, scope.cancel)
             try:
                 await self.node.agents.wait_change()
             finally:
-                self.db.detach(RESTORES, scope.cancel)
+                self.db.detach(WHOLE_STORE, scope.cancel)
 
     async def _do_work(self, work: LeaderWork) -> float:
         """Run a feature's work. A fault in it would otherwise end one leader after the other."""

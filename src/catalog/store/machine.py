@@ -57,9 +57,8 @@ class StoreMachine(StateMachine):
 
     @property
     def digest_format(self) -> bytes:
-        """Servers of two releases compare their states, unless one lacks recorded fields."""
-        in_force = self._db.in_force
-        return HEADER + (b"%d" % self.release if in_force and in_force.has_unknown_fields else b"")
+        """Servers of two releases compare their states, if their snapshots have one format."""
+        return HEADER
 
     def apply(self, entries: Entries) -> Sequence[int | bytes | WithoutResult]:
         """Apply entries, and return their outcomes in the encoding in which sessions keep them.

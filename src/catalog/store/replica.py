@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from catalog.errors import ProtocolError
 from catalog.rpc.codec import Packed
 from catalog.rpc.needs import UNRESTRICTED
 from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
@@ -39,8 +38,6 @@ from catalog.store.write import (
 )
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
 from quorum.machine.session_requests import SECRET_IDS, open_request
-from quorum.objects.schema_in_force import UNTIL_ALL
-from quorum.objects.translation import Untranslatable
 from quorum.trio.releases import may_put_in_force
 
 if TYPE_CHECKING:
@@ -107,13 +104,7 @@ class Replica:
     @answers(Write)
     async def write(self, request: Write) -> Any:
         """Append a command to the log, unless it only reads; return once it is applied."""
-        try:
-            command = self.store.command_of(request.entry)
-        except ProtocolError as error:
-            if not isinstance(value := error.__cause__, Untranslatable):
-                raise
-            detail = f"{value} is unknown to this release; {UNTIL_ALL}"
-            return Applied(self.store.applied, Refusal.TOO_NEW, detail)
+        command = self.store.command_of(request.entry)
         if command.reads_only:
             await self.barrier()
             return self.store.run(command)

@@ -27,6 +27,7 @@ from catalog.store.command import Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Store
 from catalog.store.snapshot import Image, ItemReader, UnsupportedSnapshot, image_reader
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.schema_in_force import SchemaInForce
 
 log = logging.getLogger("catalog")
 
@@ -60,10 +61,10 @@ class PendingRestore(Content[bytes]):
         self._digest = sha256()
         self._reader: ItemReader[Image] | None = None
 
-    def begin(self, id: str, versions: Mapping[str, int]) -> None:
-        """Expect the chunks of another snapshot, with at most these versions of features."""
+    def begin(self, id: str, versions: Mapping[str, int], cluster: SchemaInForce | None) -> None:
+        """Expect the chunks of another snapshot, which must fit these versions and schemas."""
         self.drop()
-        self.id, self._reader = id, image_reader(self.db, versions, skipped=self.table.name)
+        self.id, self._reader = id, image_reader(self.db, versions, self.table.name, cluster)
 
     def add(self, chunk: bytes) -> None:
         """Add the next chunk; raise `ProtocolError` if it does not belong to a snapshot."""
@@ -102,8 +103,8 @@ class PendingRestore(Content[bytes]):
 
     def restore_head(self, head: str) -> None:
         """See `Content.restore_head`."""
-        if head:
-            self.begin(head, self.db.supported)
+        if head:  # the cluster has accepted these chunks, and the store may be far behind it
+            self.begin(head, self.db.supported, None)
 
     def restore_part(self, part: bytes) -> None:
         """See `Content.restore_part`."""
@@ -144,7 +145,7 @@ class AppendChunk(Command[None]):
         pending = db[PENDING_RESTORE]
         pending.record(self.id, None, None)
         if self.number == 0:
-            pending.begin(self.id, db.versions)
+            pending.begin(self.id, db.versions, db.in_force)
         if self.id != pending.id or self.number != len(pending.chunks):
             raise _refuse(f"chunk {self.number} of {self.id!r} does not follow")
         try:

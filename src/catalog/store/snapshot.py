@@ -20,6 +20,7 @@ from catalog.errors import ProtocolError
 from catalog.rpc.codec import PLAIN, Format, columns_for, dumps, loads, unstructure
 from catalog.store.content import Content, Contents, Store
 from catalog.store.immutable import is_immutable
+from catalog.store.table import Table
 from catalog.store.versions import describe, higher, in_force_of
 from quorum.errors import MachineTooOld
 from quorum.objects.columns import column_of, plain_of
@@ -90,7 +91,7 @@ class _AsRows(Format):
 def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
     """Return the types of the items of these tables, by the keys of their schemas.
 
-    A table's key, and whether its rows expire, decide what commands do. So they are recorded too.
+    A table's key, indexes and `ttl` decide what commands do. So they are recorded too.
     """
     kinds: dict[str, Any] = {}
     for one in contents:
@@ -99,6 +100,8 @@ def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
         kinds[stored_key(f"{one.table.name} (key)")] = Literal[one.table.key]
         if one.table.ttl is not None:
             kinds[one.table.ttl_key] = None
+        if isinstance(one.table, Table):
+            kinds |= dict.fromkeys(map(one.table.index_key, one.table.indexes))
     return kinds
 
 
@@ -198,21 +201,23 @@ class ItemReader(Generic[T]):
         return self._result
 
 
-def image_reader(db: Store, versions: Mapping[str, int], skipped: str = "") -> ItemReader[Image]:
+def image_reader(
+    db: Store, versions: Mapping[str, int], skipped: str = "", cluster: SchemaInForce | None = None
+) -> ItemReader[Image]:
     """Return a reader that fills new tables; it does not change the store.
 
     Args:
         db: the store for which the tables are made.
         versions: the highest versions of features that the snapshot may have.
-        skipped: for the restore of a backup, the name of a table whose content is ignored. A backup
-            must fit the schemas in force, so that all servers accept it or none.
+        skipped: for the restore of a backup, the name of a table whose content is ignored.
+        cluster: the schemas that a backup must fit, so that all servers accept it or none.
 
     """
-    return ItemReader(_read_image(db, versions, skipped))
+    return ItemReader(_read_image(db, versions, skipped, cluster))
 
 
 def _read_image(
-    db: Store, versions: Mapping[str, int], skipped: str
+    db: Store, versions: Mapping[str, int], skipped: str, cluster: SchemaInForce | None
 ) -> Generator[None, bytes, Image]:
     """Receive the items one by one, and return the content after the last one."""
     summary = _value((yield), Summary)
@@ -221,7 +226,7 @@ def _read_image(
             f"the snapshot needs {describe(missing)}; nothing was restored: start this "
             f"server, and all others, with a release that has it"
         )
-    read = _reader(db, summary, is_backup=bool(skipped))
+    read = _reader(db, summary, cluster, is_backup=bool(skipped))
     contents = {table: table.create(db, table) for table in db.tables.values()}
     while item := (yield):
         name, index = _value(item, tuple[str, int])
@@ -244,15 +249,19 @@ def _read_image(
     return Image(summary, contents)
 
 
-def _reader(db: Store, summary: Summary, *, is_backup: bool) -> Callable[[bytes, Any, str], Any]:
+def _reader(
+    db: Store, summary: Summary, cluster: SchemaInForce | None, *, is_backup: bool
+) -> Callable[[bytes, Any, str], Any]:
     """Return a function that reads an item of a snapshot, by its type and the key of its schema."""
-    cluster = db.in_force if is_backup else None
     try:
         written = in_force_of(summary.schemas, cluster.recorded if cluster else db.schemas)
         if written is not None:
-            written.check(replays=not is_backup)
+            written.check(is_backup=is_backup)
     except MachineTooOld as error:
-        raise UnsupportedSnapshot(str(error)) from None
+        text = str(error)
+        if is_backup:  # no server stops
+            text = f"{text.partition('. This server')[0]}; nothing was restored"
+        raise UnsupportedSnapshot(text) from None
     except Exception as error:
         raise ProtocolError("the schemas in the snapshot are damaged") from error
 

@@ -28,13 +28,14 @@ from catalog.store.query import Query
 from catalog.store.restore import PENDING_RESTORE
 from catalog.store.schema import Declarations, Schema, check_result
 from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks, types_of
-from catalog.store.topics import Topic
+from catalog.store.topics import WHOLE_STORE, Topic
 from catalog.store.transactions import Compound, parts_of
 from catalog.store.versions import describe, higher, in_force_of
 from catalog.store.write import CommandFormat, TooNew
 from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.schema_in_force import SchemaInForce, release_of, result_key
+from quorum.objects.schema_in_force import UNTIL_ALL, SchemaInForce, release_of, result_key
+from quorum.objects.translation import Untranslatable
 
 if TYPE_CHECKING:
     from quorum.core.messages import Entries
@@ -98,12 +99,13 @@ class ReplicatedStore(Store):
         """Return the command of a `Write`.
 
         Raises:
-            ProtocolError: it is unknown, invalid, or not one that clients may send.
+            Refused: this release lacks the command, or something in it.
+            ProtocolError: it is invalid, or not one that clients may send.
 
         """
         command: Command[Any] | None = entry.value
         if command is None or not self.schema.is_public(command):
-            command = entry.value = self.schema.decode(entry.data, validate=True)
+            command = entry.value = self._decode_request(entry.data)
             if not self.schema.is_public(command):
                 raise ProtocolError("only servers may write this command; nothing changed")
         return command
@@ -155,6 +157,17 @@ class ReplicatedStore(Store):
         while len(self._undo_log) > start:
             content, key, old, new = self._undo_log.pop()
             content.undo(key, old, new)
+
+    def _decode_request(self, payload: bytes) -> Command[Any]:
+        try:
+            return self.schema.decode(payload, validate=True)
+        except TooNew as error:
+            why = str(error)
+        except ProtocolError as error:
+            if not isinstance(error.__cause__, Untranslatable):
+                raise
+            why = f"{error.__cause__} is unknown to this release"
+        raise Refused(Applied(self.applied, Refusal.TOO_NEW, f"{why}; {UNTIL_ALL}"))
 
     def _decode(self, payload: bytes, index: int) -> Command[Any]:
         if self.decoded and (command := self.decoded.pop(payload, None)) is not None:
@@ -253,6 +266,8 @@ class ReplicatedStore(Store):
         if missing := higher(versions, self.supported):
             why = f"from entry {self.applied} on the cluster uses {describe(missing)}"
             raise MachineTooOld(_stopped(why))
+        if self.in_force is not None:
+            self._changed[WHOLE_STORE] = None
         if in_force := in_force_of(schemas, self.schemas):
             in_force.check(self.in_force)
             self._set_schemas(schemas)

@@ -9,6 +9,7 @@ Each read notes what it depends on. So a query waits for changes of exactly the 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Self, TypeVar, cast
 from uuid import UUID
@@ -34,9 +35,12 @@ from catalog.store.content import (
 )
 from catalog.store.immutable import check_immutable
 from catalog.store.topics import ALL, KEY, Group
+from quorum.machine.local_errors import raise_if_local
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.records import field_hints
 from quorum.objects.schema_in_force import stored_key
+
+log = logging.getLogger("catalog")
 
 Row = TypeVar("Row")
 
@@ -117,7 +121,7 @@ class Rows(Content[Row]):
             return old
         if table.has_log_indexes:
             row = written(row, old, self.db.applied)
-        self._groups_of(row)  # a faulty index fails before anything has changed
+        self._groups_of(row, is_new=True)  # a faulty index fails before anything has changed
         self.record(key, old, row)
         self._replace(key, old, row)
         return row
@@ -170,7 +174,7 @@ class Rows(Content[Row]):
         return RowsHead(self._indexes.extinction, groups), self._parts()
 
     def compared(self) -> tuple[RowsHead, Iterable[Any]]:
-        """Leave out the secondary indexes, because a release may add or remove one."""
+        """Leave out the secondary indexes, because a release may add one."""
         return RowsHead(0, ()), self._parts()
 
     def _parts(self) -> Iterable[Any]:
@@ -242,17 +246,35 @@ class Rows(Content[Row]):
         for group in self._groups_of(new):
             self._groups.add(group, key)
 
-    def _groups_of(self, row: Row) -> list[Group]:
-        """Return the groups of the secondary indexes in which a row is."""
-        groups = []
-        for name, find_values in self.table.indexes.items():
-            values = find_values(row)
-            single = isinstance(values, str) or not isinstance(values, Iterable)
-            for value in (values,) if single else values:
-                if not isinstance(value, str):
-                    raise TypeError(f"index {name!r} must give a text or texts, not {value!r}")
-                groups.append((name, value))
+    def _groups_of(self, row: Row, *, is_new: bool = False) -> list[Group]:
+        """Return the groups of the secondary indexes in which a row is.
+
+        Only an index that is in force may refuse a new row. One of a later release must not undo
+        the writes that the cluster has acknowledged without it.
+        """
+        groups, table, in_force = [], self.table, self.db.in_force
+        for name, find_values in table.indexes.items():
+            try:
+                groups += _groups_in(name, find_values(row))
+            except Exception as error:
+                raise_if_local(error)
+                if is_new and (in_force is None or table.index_key(name) in in_force):
+                    raise
+                text = "the index %r of table %r failed, so it does not find row %r"
+                log.exception(text, name, table.name, table.key_of(row))
         return sorted(groups)
+
+
+def _groups_in(index: str, values: Any) -> list[Group]:
+    """Return the groups for what the function of an index has returned."""
+    if values is None:
+        return []
+    single = isinstance(values, str) or not isinstance(values, Iterable)
+    groups = [(index, value) for value in ((values,) if single else values)]
+    for _, value in groups:
+        if not isinstance(value, str):
+            raise TypeError(f"index {index!r} must give a text or texts, not {value!r}")
+    return groups
 
 
 class Table(BaseTable[Row, Rows[Row]]):
@@ -264,7 +286,7 @@ class Table(BaseTable[Row, Rows[Row]]):
             tuples, frozensets and `Mapping` instead of lists, sets and dicts.
         key: the attribute, a text, that identifies a row; empty for a table with only one row.
         indexes: secondary indexes by name. Each function returns the text, or the texts, under
-            which `Rows.where` finds a row.
+            which `Rows.where` finds a row, or `None`.
         ttl: the time to live of the rows in seconds, or a function that returns it for a row, with
             `None` for ever. The leader removes a row that was neither put nor renewed
             (`Registry.renew`) for so long. A new leader gives each row its full time again.
@@ -280,7 +302,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         name: str,
         row: type[Row],
         key: str,
-        indexes: Mapping[str, Callable[[Row], Iterable[str]]] = EMPTY,
+        indexes: Mapping[str, Callable[[Row], Iterable[str] | None]] = EMPTY,
         *,
         ttl: float | Callable[[Row], float | None] | None = None,
         visible: Callable[[Row], Need] | None = None,
@@ -303,3 +325,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs, ttl=ttl_of)
         self.indexes = dict(indexes)
         self.has_log_indexes = "create_index" in fields or "modify_index" in fields
+
+    def index_key(self, index: str) -> str:
+        """Return the key under which the recorded schemas have a secondary index."""
+        return stored_key(f"{self.name} (index {index})")

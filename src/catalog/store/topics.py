@@ -13,3 +13,5 @@ KEY: Final = "key"
 """The index that selects one row by its key."""
 PREFIX: Final = "prefix"
 """The index that selects rows by the beginning of their keys, in tables that support it."""
+WHOLE_STORE: Final[Topic] = ("", "", "")
+"""The topic of no table. Only a new release and a restore, which wakes all readers, change it."""

@@ -40,7 +40,7 @@ COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch
 
 
 class TooNew(ProtocolError):
-    """A command uses something that the recorded schemas lack."""
+    """A command uses something that this server or the recorded schemas lack."""
 
 
 class CommandFormat(Format):
@@ -91,10 +91,7 @@ class CommandFormat(Format):
     def _single(self, tag: str, plain: Any, *, validate: bool) -> Command[Any]:
         kind = self._kinds.get(tag)
         if kind is None:
-            raise ProtocolError(
-                f"none of this server's features has the command {tag[:80]!r}: list its class in "
-                f"the commands of its `Feature`, on all servers"
-            )
+            raise TooNew(f"none of this server's features lists the command {tag[:80]!r}")
         if self._in_force is not None:
             plain = self._in_force.read(tag, plain)
         command: Command[Any] = structure(plain, kind, validate=validate)
@@ -222,7 +219,8 @@ class Write(Request[Applied]):
     """Append a command to the log. The result may be a refusal: see `Applied.ok`.
 
     Raises:
-        ProtocolError: the command is too large for a log entry, or the servers do not know it.
+        ProtocolError: the command is invalid, or too large for a log entry.
+        Refused: the leader's release lacks the command, or something in it.
 
     """
 

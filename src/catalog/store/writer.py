@@ -19,7 +19,7 @@ import trio
 from attrs import define
 
 from catalog.errors import AppliedWithoutResult, CatalogError, Indeterminate, Unavailable
-from catalog.rpc.outcome import Applied
+from catalog.rpc.outcome import Applied, Refusal, Refused
 from catalog.rpc.request import Handler
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.write import OPEN_SESSION, Opened, Write, outcome_of
@@ -43,7 +43,8 @@ class _Call:
 
 
 _CALL: Final[ContextVar[_Call]] = ContextVar("call")
-"""The command of the present task. A session makes each attempt in the task of its caller."""
+"""The command of the present task. A session makes each attempt in the task of its caller, also
+the one that opens it. That needs the command for its permissions, so `via` would not do."""
 
 
 class _Answered(Exception):  # it is no error
@@ -98,6 +99,9 @@ class Writer:
             raise
         except CatalogError as error:
             raise FinalError(partial(_final, error)) from error
+        if call.in_doubt and any(part.refusal == Refusal.DENIED for part in applied.parts):
+            # This answer is not the session's: an earlier attempt may have had the permission.
+            raise FinalError(partial(_final, Refused(applied)))
         if not opens:
             return applied
         if not isinstance(applied, Opened):

@@ -274,10 +274,8 @@ class Replicated(StateMachine, Generic[S]):
 
     @property
     def digest_format(self) -> bytes:
-        """This release's own schema, if it cannot write the one in force."""
-        if self.schema is not None and not self.schema.has_unknown_fields:
-            return b""
-        return encode_schemas({STATE: self.schemas[STATE]})
+        """This release's own schema, while none is in force."""
+        return encode_schemas({STATE: self.schemas[STATE]}) if self.schema is None else b""
 
     def is_large(self) -> bool:
         """See `StateMachine.is_large`."""

@@ -7,9 +7,8 @@ those of the cluster's founders, and then those of each release that all servers
 `quorum.trio.releases`). Meanwhile all releases write commands, results and snapshots in the
 recorded schemas. A newer release leaves out the fields that it has added, and refuses values that
 the older one could not read. A release that would read stored values differently does not run.
-
-An older release may also meet the schemas of a newer one. It then ignores the fields that it does
-not know, as long as they have their defaults.
+Neither does one that lacks anything recorded, be it older or newer: the others may use that at any
+time, and all servers with this release would then stop at once.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ import cbor2
 
 from quorum.errors import MachineTooOld
 from quorum.objects.schema import Schema
-from quorum.objects.translation import Difference, Translator, Untranslatable
+from quorum.objects.translation import Translator, Untranslatable
 
 Schemas: TypeAlias = Mapping[str, Schema]
 """The schemas of a class: of its `STATE`, of each command's arguments, and of each `result_key`."""
@@ -38,13 +37,14 @@ UNTIL_ALL: Final = (
 )
 """The advice for a call that uses something new."""
 
-_REPLACED: Final = {
-    "field": "was renamed, or has given way to a new field",
-    "member": "has one value or class instead of another",
+_LOST: Final = {
+    "field": "is missing",
+    "required field": "is missing",
+    "member": "has lost one of its possible values",
     "value": "has another value for a member of its enum",
     "type": "has another type",
 }
-"""The problem with each kind of `Difference` that both releases have at one place."""
+"""The problem with each kind of `Difference` that only the recorded release has."""
 
 
 def result_key(command: str) -> str:
@@ -72,21 +72,13 @@ def encode_schemas(schemas: Schemas) -> bytes:
     return cbor2.dumps({key: schema.to_plain() for key, schema in schemas.items()})
 
 
-def _replacements(lost: list[Difference], gained: list[Difference]) -> Iterator[tuple[str, str]]:
-    """Yield the places where a release has one thing instead of another, with the problem.
-
-    A release that only lacks something may be an older one. One that also has something else there
-    is not, and would read stored values as other ones.
-    """
-
-    def site(one: Difference) -> tuple[str, str]:
-        is_field = one.kind.endswith("field")
-        return ("field", one.place.rpartition(".")[0]) if is_field else (one.kind, one.place)
-
-    sites = set(map(site, gained))
-    for one in lost:
-        if site(one) in sites and (problem := _REPLACED.get(site(one)[0])):
-            yield one.place, problem
+def _refusal(key: str, place: str, problem: str) -> MachineTooOld:
+    where = f"`{key.removeprefix('.')}`" if key else "the state"
+    what = f"`{place.lstrip('[].')}` in {where}" if place else where
+    return MachineTooOld(
+        f"in this release {what} {problem}. This server stops, and its data is intact: start it "
+        f"with the release that the cluster has put in force, or with one that only adds to that"
+    )
 
 
 class SchemaInForce:
@@ -107,39 +99,32 @@ class SchemaInForce:
         return key in self._writers
 
     @cached_property
-    def has_unknown_fields(self) -> bool:
-        """True if the recorded state has fields that this release lacks, and so cannot write."""
-        stored = (reader for key, reader in self._readers.items() if _is_stored(key))
-        return any(each.kind.endswith("field") for one in stored for each in one.differences())
-
-    @cached_property
     def release(self) -> int:
         """The `release_of` the recorded schemas."""
         return release_of(self.recorded)
 
-    def check(self, previous: SchemaInForce | None = None, *, replays: bool = True) -> None:
-        """Raise `MachineTooOld` if this release would change what the recorded one has stored.
+    def check(self, previous: SchemaInForce | None = None, *, is_backup: bool = False) -> None:
+        """Raise `MachineTooOld` unless this release has all of the recorded one, unchanged.
 
         `previous` was in force before. The fields that it lacks were filled with our defaults.
-        `replays` is true if old commands may be applied again, and make objects with defaults.
+        Of a backup, only the parts of the state that both have count: its commands never run.
         """
-        for key in () if self.is_own else sorted(self._writers):
-            if key.endswith(result_key("")):
+        for key in () if self.is_own else sorted(self.recorded):
+            is_shared_state = _is_stored(key) and key in self
+            if key.endswith(result_key("")) or (is_backup and not is_shared_state):
                 continue
-            for place, problem in self._unsafe_changes(key, previous, replays=replays):
-                where = f"`{key.removeprefix('.')}`" if key else "the state"
-                what = f"`{place.lstrip('[].')}` in {where}" if place else where
-                raise MachineTooOld(
-                    f"in this release {what} {problem}. This server stops, and its data is "
-                    f"intact: start it with the former release, or with a corrected one"
-                )
+            for place, problem in self._unsafe_changes(key, previous, replays=not is_backup):
+                raise _refusal(key, place, problem)
 
     def _unsafe_changes(
         self, key: str, previous: SchemaInForce | None, *, replays: bool
     ) -> Iterator[tuple[str, str]]:
+        if key not in self:
+            yield "", "is missing"
+            return
         filled = previous._places(key, "field") if previous and key in previous else set()  # noqa: SLF001
         lost, gained = self._readers[key].differences(), self._writers[key].differences()
-        yield from _replacements(lost, gained)
+        yield from ((one.place, _LOST[one.kind]) for one in lost if one.kind in _LOST)
         # A default that is an object may only have gained fields, in either direction.
         changed = {one.place for one in lost if one.kind == "default"}
         for place, kind, fields in gained:

@@ -276,6 +276,8 @@ class DatabaseMachine(StoredSessions):
         commands.builds = self._saved_builds = Builds.from_bytes(values[_Key.BUILDS])
         commands.in_force, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]
         commands.schema = self._saved_schema = data and SchemaInForce(data, commands.schemas)
+        if commands.schema:
+            commands.schema.check()
         self._load_sessions()
         index: Index = values[_Key.INDEX]
         return index

@@ -14,7 +14,7 @@ from attrs import evolve, field, frozen, make_class
 from pydantic import BaseModel
 
 import catalog
-from catalog import Command, ConfigError, Feature, ProtocolError, Query, Store, Table
+from catalog import Command, ConfigError, Feature, Query, Refused, Store, Table
 from catalog.extend import Refusal
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import encode
@@ -192,7 +192,7 @@ async def test_a_request_that_is_sent_in_the_wrong_way_says_what_to_do(autojump_
             await node.read(Count())
         with pytest.raises(TypeError, match="send a query with `read`"):
             await node.do(Total())
-        with pytest.raises(ProtocolError, match="list its class in the commands"):
+        with pytest.raises(Refused, match="features lists the command 'put'"):
             await node.do(Put(Shard("a")))
 
 

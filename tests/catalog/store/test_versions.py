@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import ClassVar
 
 import cbor2
@@ -22,6 +23,7 @@ from catalog import (
 )
 from catalog.extend import Batch, Refusal, Write
 from catalog.rpc.codec import Encoded
+from catalog.store.restore import AppendChunk
 from catalog.store.store import ReplicatedStore
 from catalog.store.versions import RaiseVersions, packed
 from catalog.testing import Cluster, open_cluster
@@ -176,13 +178,12 @@ async def test_a_new_feature_waits_for_all_servers(autojump_clock):
 @pytest.mark.parametrize(
     "request_",
     [
-        Write(Reset()),
         Write(Encoded(cbor2.dumps({"type": "add", "amount": "eight"}))),
         Write(Encoded(b"noise")),
         Write(RaiseVersions({"counters": 9})),
         Write(Batch([Add(1), RaiseVersions({"counters": 9})])),
     ],
-    ids=["unknown", "wrong type", "noise", "internal", "internal in a batch"],
+    ids=["wrong type", "noise", "internal", "internal in a batch"],
 )
 async def test_an_entry_that_would_stop_the_servers_is_never_appended(
     autojump_clock, sender, request_
@@ -193,6 +194,21 @@ async def test_an_entry_that_would_stop_the_servers_is_never_appended(
         with pytest.raises(ProtocolError):
             await node.ask(request_)
 
+        assert 1 == await node.do(Add(1))
+
+
+@pytest.mark.parametrize("sender", ["leader", "c1"])
+@pytest.mark.parametrize("command", [Reset(), Batch([Add(1), Reset()])], ids=["alone", "batch"])
+async def test_an_old_leader_refuses_a_new_command_as_a_new_leader_does(
+    autojump_clock, sender, command
+):
+    """So the caller's error does not depend on who leads during an upgrade."""
+    async with open_cluster(FIRST) as cluster:
+        node = cluster.nodes.get(sender) or await cluster.leader()
+        with pytest.raises(Refused, match="'reset'; nothing was written") as refused:
+            await node.do(command)
+
+        assert Refusal.TOO_NEW == refused.value.applied.refusal
         assert 1 == await node.do(Add(1))
 
 
@@ -353,3 +369,60 @@ async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, e
 
     with pytest.raises((AgentFailed, StartError), match="version 1 of feature 'mirror'"):
         await remove()
+
+
+@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
+def test_a_new_index_that_fails_undoes_no_acknowledged_write(caplog, snapshot):
+    """It refuses such rows only once it is in force. `None` leaves a row out, and is no error."""
+    indexes = {"site": lambda row: row.name.split("/")[1], "none": lambda _row: None}
+    indexed = Table("counters", Counter, "name", indexes)
+    old = ReplicatedStore([UNLABELLED_RELEASE])
+    new = ReplicatedStore([Feature("counters", [indexed], [Set])])
+    rows = Counter("a"), Counter("b/shop")
+    entries = RaiseVersions({"counters": 1}, packed(old.schemas)), Set(rows)
+    if snapshot:
+        write(old, *entries)
+        new.restore(b"".join(old.snapshot()))
+    else:
+        write(new, *entries)
+    assert (rows, rows[1:]) == (new[indexed].all(), new[indexed].where("site", "shop"))
+    assert "the index 'site' of table 'counters' failed" in caplog.text
+    assert "'none'" not in caplog.text
+
+    _, refused = write(new, RaiseVersions({}, packed(new.schemas)), Set((Counter("c"),)))
+    assert Refusal.FAILED == refused.refusal
+
+
+async def test_the_work_on_the_leader_runs_when_its_release_comes_into_force(autojump_clock):
+    """It may have waited for that, and no election follows."""
+    seen = []
+
+    async def work(server) -> None:
+        seen.append(server.db.version("counters"))
+
+    async with open_cluster(FIRST, servers=1, clients=0) as cluster:
+        await cluster.nodes["s1"].do(Add(1))
+        await restart(cluster, "s1", evolve(SECOND, on_leader=[work]))
+    assert 2 == seen[-1]
+
+
+async def test_an_old_leader_confirms_a_renewal_for_a_table_that_gains_a_ttl(autojump_clock):
+    """The upgraded nodes begin to renew at once."""
+    expiring = Table("counters", Counter, "name", ttl=5)
+    async with open_cluster(FIRST, servers=1) as cluster:
+        client = cluster.nodes["c1"]
+        await client.do(Add(1))
+        assert [True, False] == [await client.renew(expiring, key) for key in "cd"]
+
+
+def test_a_server_that_is_far_behind_reads_a_snapshot_from_the_middle_of_a_restore():
+    """The backup fits the release in force, of which this server has not heard yet."""
+    leader, behind = ReplicatedStore([LABELLED_RELEASE]), ReplicatedStore([LABELLED_RELEASE])
+    write(behind, RaiseVersions({}, packed(ReplicatedStore([UNLABELLED_RELEASE]).schemas)))
+    write(leader, RaiseVersions(leader.supported, packed(leader.schemas)))
+    write(leader, SetLabelled((Labelled("a", label="x"),)))
+    backup = b"".join(leader.backup())
+    assert write(leader, AppendChunk.of("id", 0, backup[:-1], b""))[0].ok
+
+    behind.restore(b"".join(leader.snapshot()))
+    assert write(behind, AppendChunk.of("id", 1, backup[-1:], sha256(backup).digest()))[0].ok

@@ -9,12 +9,22 @@ from typing import Any
 import pytest
 import trio
 
-from quorum import CommandFailed, MachineFailed, migration
+from quorum import CommandFailed, MachineFailed, MachineTooOld, command, migration
 from quorum.core.extensions.versions import PAUSE_TIMEOUTS
 from quorum.machine.state_machine import switch_version
 from quorum.sqlite import calls
 from quorum.testing import check_upgrade, open_cluster
-from tests.quorum.sqlite.shop import ADD, ENDLESS, Shop, apply, run, select, start, start_cluster
+from tests.quorum.sqlite.shop import (
+    ADD,
+    ENDLESS,
+    Shop,
+    apply,
+    closed,
+    run,
+    select,
+    start,
+    start_cluster,
+)
 
 FAMILY = (
     ADD("pear"),
@@ -220,3 +230,21 @@ async def test_a_new_cluster_has_the_newest_tables(autojump_clock):
     async with open_cluster(release("ALTER TABLE items ADD price INTEGER")) as cluster:
         await cluster.replicas["n1"].do(Shop.run, ["INSERT INTO items VALUES (1, 'pear', 3)"])
         assert [["pear"]] * 3 == [each.names() for each in await cluster.settle()]
+
+
+def test_a_database_does_not_open_with_a_release_that_lacks_a_command(tmp_path):
+    """It replays no entry, so it must check the schema in its own file."""
+
+    class WithCommand(Shop):
+        @command
+        def clear(self) -> None: ...
+
+    machine = start(tmp_path, WithCommand)
+    apply(machine, 1, machine.machine.encode_schema())
+    machine.sync(1)
+    machine.close()
+
+    older = closed(Shop)
+    with pytest.raises(MachineTooOld, match="`clear` is missing"):
+        older.open(tmp_path)
+    older.close()

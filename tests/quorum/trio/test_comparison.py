@@ -389,9 +389,10 @@ async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
 @pytest.mark.parametrize("releases", [(Old, Old, New), (Old, New, New)])
 @pytest.mark.parametrize("writer", "ac")
 async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, writer):
-    """Either may write the first command. A real difference is still found."""
+    """Either may write. A real difference is still found."""
     machines = (release() for release in releases)
     async with running(machines.__next__) as (cluster, _, _):
+        await cluster.replicas["a"].do(Old.add)  # so the older release is in force
         for _ in range(6):
             await trio.sleep(2)
             await cluster.replicas[writer].do(type(cluster.machines[writer]).add)

@@ -19,7 +19,9 @@ from quorum import (
     ChangeRefused,
     CommandMachine,
     Config,
+    Entries,
     Indeterminate,
+    MachineTooOld,
     Members,
     MemoryNetwork,
     MemoryStorage,
@@ -37,9 +39,11 @@ from quorum import (
 )
 from quorum.batteries import Value
 from quorum.machine import session_snapshot
+from quorum.objects.commands import command_of
 from quorum.objects.object_snapshot import plain_fields
 from quorum.trio.releases import POLL_SECONDS
 from quorum.trio.retry import retry
+from quorumkit.nursery import background_tasks
 
 NAMES = ("ann", "bob", "cem")
 
@@ -206,17 +210,27 @@ async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, a
     assert ["first", "second", "third"] == await cluster.names()
 
 
-async def test_a_cluster_that_began_with_the_new_release_can_go_back(nursery, autojump_clock):
-    """The old release skips the new fields in the log and in snapshots, and is not reported."""
-    cluster = Cluster(nursery)
-    ann = await cluster.start(Wider, *NAMES)
-    await ann.do(Wider.add, NewJob("first"))
-    await ann.server.take_snapshot()
-    await cluster.start(Old, "ann")
-    await cluster.replicas["bob"].do(Wider.add, NewJob("second"))
-    await cluster.replicas["ann"].do(Old.add, Job("third"))
-    await trio.sleep(30)
-    assert ["first", "second", "third"] == await cluster.names()
+async def test_a_server_cannot_go_back_once_the_release_is_in_force(autojump_clock):
+    """The others may write a new value at any time, which would stop all old servers at once."""
+
+    async def go_back() -> None:
+        async with background_tasks() as nursery:
+            cluster = Cluster(nursery)
+            await (await cluster.start(Wider, *NAMES)).do(Wider.add, NewJob("first"))
+            await cluster.start(Old, "ann")
+            await trio.sleep(5)
+
+    with pytest.raises(MachineTooOld, match="`paused` in the state is missing"):
+        await go_back()
+
+
+def test_two_releases_may_send_their_first_commands_at_once():
+    """Each carries its schema. The old release skips the new fields of the second one."""
+    old = Replicated(Old())
+    first = old.encode_call((), command_of(Old.add), [Job("a")], {})
+    second = Replicated(Wider()).encode_call((), command_of(Wider.add), [NewJob("b")], {})
+    old.apply(Entries(1, (1, 1), (0, 0), bytes(2), (first, second)))
+    assert [Job("a"), Job("b")] == old.state.jobs
 
 
 def test_a_snapshot_before_the_first_command_can_be_read_by_the_old_release():

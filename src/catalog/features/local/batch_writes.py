@@ -42,7 +42,7 @@ async def _write_batch(
     command = commands[0] if len(commands) == 1 else Batch(commands)
     try:
         applied: Applied = await ask(Write(command, acl_token=token))
-    except PermissionDenied as error:
+    except (PermissionDenied, Refused) as error:
         errors |= {key: error for key, _ in changes}
         return 0
     except ProtocolError as error:  # it is too large for a log entry
@@ -52,7 +52,7 @@ async def _write_batch(
         middle = len(changes) // 2
         await _write_batch(ask, changes[:middle], token, errors)
         return await _write_batch(ask, changes[middle:], token, errors)
-    for (key, _), answer in zip(changes, applied.parts or (applied,), strict=True):
+    for (key, _), answer in zip(changes, applied.parts or [applied] * len(changes), strict=True):
         if not answer.ok:
             errors[key] = Refused(answer)
     return applied.index

@@ -19,6 +19,7 @@ from catalog import (
     Command,
     ConfigError,
     Feature,
+    Indeterminate,
     PermissionDenied,
     Query,
     Refused,
@@ -252,6 +253,27 @@ async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clo
 
         nursery.start_soon(revoke_and_add)
         assert await reader.read(Names(after=index)) == ("a",)
+
+
+async def test_a_transaction_that_loses_its_answer_and_its_permission_is_in_doubt(autojump_clock):
+    """The denial of the repetition says nothing about the first attempt."""
+    async with protected() as cluster:
+        node, policy = cluster.nodes["c1"], str(uuid4())
+        writer = await grant(node, {"notes": "write"}, policy)
+        await writer.do(AddForTeam(Note("a")))
+        raft = (await cluster.leader()).raft
+        propose = raft.propose
+
+        async def propose_and_revoke(command: bytes) -> None:
+            raft.propose = propose
+            await propose(command)
+            await grant(node, {"notes": "read"}, policy)
+            raise Indeterminate("the answer is lost")
+
+        raft.propose = propose_and_revoke
+        with pytest.raises(Indeterminate, match="may have happened"):
+            await writer.do(Transaction([AddForTeam(Note("b"))]))
+        assert ("a", "b") == await node.with_token(ROOT).read(Names())
 
 
 async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
