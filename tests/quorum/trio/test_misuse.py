@@ -223,8 +223,8 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
             older.start_soon(serve, "cem", Sleeper())
         callers.cancel_scope.cancel()
     assert 2 == len(errors)
-    assert "asks for 'wake', which Sleeper does not have" in errors[0]
-    assert "If others run a newer release, install it here." in errors[0]
+    assert "`wake` is missing" in errors[0]
+    assert "start it with the release that the cluster has put in force" in errors[0]
 
 
 @define
