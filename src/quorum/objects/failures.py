@@ -67,7 +67,7 @@ def as_own_type(failed: CommandFailed) -> CommandFailed:
         return failed
     classes, args, attributes = loads_with_tuples(failed.details)
     for kind in reversed(_find(classes)):
-        with suppress(TypeError, AttributeError):  # not every class can have subclasses
+        with suppress(Exception):  # its `__init_subclass__` or its `__new__` may raise anything
             combined = _combined(kind)
             error: CommandFailed = combined.__new__(combined)
             own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}

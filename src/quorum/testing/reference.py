@@ -19,6 +19,7 @@ from quorum.core.messages import Entries, Index, Kind, NodeId, read_version
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import (
     Failed,
+    Results,
     StateMachine,
     resume_version,
     snapshot_bytes,
@@ -102,7 +103,11 @@ class Reference:
             snapshot_bytes(self._machine)
 
     def _count(self, result: object) -> None:
-        if isinstance(result, Failed):
+        if isinstance(result, Results):
+            for each in result:
+                if each is not None:  # a gap
+                    self._count(each)
+        elif isinstance(result, Failed):
             self.refusal = result.reason
         else:
             self.run.counts["commands"] += 1

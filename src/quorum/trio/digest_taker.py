@@ -26,7 +26,7 @@ from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, Kind, Sna
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.environment import describe_environment
-from quorum.machine.state_machine import SnapshotData
+from quorum.machine.state_machine import Results, SnapshotData
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
@@ -98,6 +98,8 @@ class DigestTaker:
         for result in results:
             if type(result) is bytes:
                 self._results += crc32(result)
+            elif type(result) is Results:
+                self._results += crc32(b"".join([one for one in result if type(one) is bytes]))
 
     def restored(self, mark: SnapshotMark) -> None:
         """Note a snapshot that the machine has restored."""

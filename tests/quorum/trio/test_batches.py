@@ -21,6 +21,7 @@ from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
 from quorum.net.connection import Connection
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
+from quorum.testing import simulate
 from quorum.testing.cluster import open_cluster
 from quorum.trio import batches
 from quorum.trio.remote import protocol, service
@@ -28,6 +29,13 @@ from tests.quorum.sqlite.shop import ADD, Shop, apply, closed, names, run, start
 from tests.quorum.trio.test_slow_calls import MAY_END, Sales, parts, sales
 
 MARK: ContextVar[int] = ContextVar("mark", default=0)
+
+
+class Sealed(LookupError):
+    """Refuses subclasses, as a registry of error codes does for a code that it has already."""
+
+    def __init_subclass__(cls) -> None:
+        raise ValueError("this code is taken")
 
 
 @define
@@ -40,6 +48,10 @@ class Notes:
             raise KeyError(number)
         self.numbers.append(number)
         return number
+
+    @command
+    def refuse(self) -> None:
+        raise Sealed
 
     @command
     def make(self, size: int) -> bytes:
@@ -130,6 +142,28 @@ async def test_calls_share_an_entry_and_keep_their_outcomes(kind):
         found, missing = await together((notes.read, Notes.all), (notes.read, Notes.item, 9))
         assert sorted(found) == [1, 2]
         assert isinstance(missing, IndexError)
+
+
+@both
+async def test_an_exception_that_cannot_be_made_again_fails_no_other_call(kind):
+    """They were applied, and a ValueError would deny that. Its caller gets the base class."""
+    async with opened(kind) as (notes, _):
+        calls = (notes.do, Notes.add, 1), (notes.do, Notes.refuse), (notes.do, Notes.add, 2)
+        one, failed, two = await together(*calls)
+        assert [one, two] == [1, 2]
+        assert isinstance(failed, LookupError)
+        assert isinstance(failed, quorum.CommandFailed)
+
+
+@pytest.mark.long
+def test_a_simulation_counts_no_batch_of_failures_as_a_success():
+    """It warns if no command succeeds."""
+
+    async def workload(client):
+        await together(*[(client.replica.do, Notes.refuse)] * 3)
+
+    with pytest.warns(UserWarning, match="no command succeeded"):
+        simulate(Notes, workload=workload, seeds=[0], seconds=3)
 
 
 @both

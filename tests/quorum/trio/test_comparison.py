@@ -433,6 +433,21 @@ async def test_different_results_are_logged(autojump_clock, caplog, culprit):
         assert {} == differences(cluster)
 
 
+async def test_different_results_in_a_batch_are_logged(autojump_clock, caplog, monkeypatch):
+    """Under load nearly all commands are in batches."""
+    monkeypatch.setattr("quorum.trio.batches.Batches.is_idle", False)
+    async with running(names="ab") as (cluster, leader, _):
+        await write(cluster, leader, 3)
+        for method in (Ledger.add, Ledger.guess):
+            assert "results_differ" not in warnings(caplog)
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(cluster.replicas[leader].do, method)
+            await trio.sleep(3)
+
+        assert "results_differ" in warnings(caplog)
+
+
 async def test_different_interpreters_are_logged_once(autojump_clock, monkeypatch, caplog):
     """The warning has only the settings that differ."""
     names = {}
