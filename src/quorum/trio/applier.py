@@ -294,8 +294,10 @@ class Applier:
         return results
 
     def _switch_version(self, version: int, index: Index) -> None:
+        began = self._clock.current_time()
         try:
             switch_version(self._machine, self.version, version, index)
+            self._seconds += self._clock.current_time() - began
             self._host.sync(index)
             self.version = version
         except MachineFailed:

@@ -56,6 +56,8 @@ class SnapshotSchedule:
         if is_saved and self._began is not None:
             self._snapshot_seconds = trio.current_time() - self._began
         self._began, self._is_requested = None, False
+        if is_saved and self._is_due():  # the entries since it began may have been the last ones
+            self._due.set()
 
     def restored(self, seconds: float) -> None:
         """Note that a snapshot has replaced the state. Saving it takes about as long."""

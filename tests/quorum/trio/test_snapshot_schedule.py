@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from typing import Any
+from unittest.mock import Mock
 
 import trio
 
 from quorum import CommandMachine, Config, Members, Sessions
 from quorum.core import Entry
 from quorum.testing import Cluster
+from quorum.testing.cluster import open_cluster
 from quorum.trio import snapshot_schedule
+from quorum.trio.inbox import Inbox
 
 CONFIG = Config(heartbeat=1.0, election_timeout=60.0, disk_grace=60.0, campaign_at_start=True)
 
 
 class Slow(CommandMachine):
     """A command is the number of simulated seconds that it takes."""
+
+    version = 2
 
     def __init__(self) -> None:
         self.snapshot_seconds = 0.0
@@ -36,6 +42,10 @@ class Slow(CommandMachine):
 
     def restore(self, snapshot: bytes) -> None:
         """There is no state."""
+
+    def migrate(self, version: int) -> None:
+        """Take longer than a restart should."""
+        spend(2)
 
     def is_loading(self) -> bool:
         """The test decides."""
@@ -114,6 +124,28 @@ async def test_a_snapshot_that_fails_keeps_its_pause(autojump_clock):
         await trio.sleep(10)
         assert [2] == await apply(0)
         assert [3] == await apply(1.1)
+
+
+async def test_a_slow_migration_causes_a_snapshot(autojump_clock):
+    """Each restart would repeat it."""
+    async with open_cluster(Slow) as cluster:
+        await (await cluster.leader()).upgrade(2)
+        await trio.sleep(5)
+
+        assert all(machine.taken for machine in cluster.machines.values())
+
+
+async def test_entries_during_a_snapshot_cause_the_next_one(autojump_clock):
+    """No further entry is needed for that."""
+    requests: Any = Mock(Inbox)
+    schedule = snapshot_schedule.SnapshotSchedule(Slow(), requests, lambda: 0)
+    schedule.begun()
+    schedule.applied(1, 2.0)
+    schedule.ended(is_saved=True)
+    with trio.move_on_after(5):
+        await schedule.run()
+
+    requests.put.assert_called_once()
 
 
 async def test_the_servers_take_turns(autojump_clock, monkeypatch):
