@@ -19,8 +19,18 @@ from functools import cache, lru_cache
 from heapq import merge
 from itertools import islice
 from pathlib import PurePath, PurePosixPath, PureWindowsPath
-from types import NoneType
-from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
+from types import GenericAlias, NoneType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    NewType,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 import cbor2
 from cattrs import StructureHandlerNotFoundError
@@ -77,6 +87,7 @@ class Converter(Cbor2Converter):
         self._register(is_field_type, lambda kind: field_type_hooks(kind, self._hooks))
         self._register(is_model, lambda kind: model_hooks(kind, self._hooks))
         self._register(_is_alias, self._alias_hooks)
+        self._register(_has_postponed_items, self._named_tuple_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
         self.register_structure_hook_func(_is_literal, _choice)
         for kind in CUSTOM_TYPES:
@@ -118,8 +129,8 @@ class Converter(Cbor2Converter):
             **_local(cl),
         )
 
-    def _typed_scalar(self, value: Any, kind: type) -> Any:
-        if value.__class__ is kind:
+    def _typed_scalar(self, value: Any, kind: Any) -> Any:
+        if value.__class__ is kind or kind is Final:  # cattrs chose this hook by the default
             return value
         return _choice(value, kind) if isinstance(kind, EnumType) else self.coerce(value, kind)
 
@@ -146,6 +157,11 @@ class Converter(Cbor2Converter):
     def _alias_hooks(self, kind: Any) -> Hooks:
         hooks = cache(lambda: self._hooks(meaning_of(kind)))  # it may refer to itself
         return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
+
+    def _named_tuple_hooks(self, kind: Any) -> Hooks:
+        items = GenericAlias(tuple, tuple(field_hints(kind).values()))
+        hooks = cache(lambda: self._hooks(items))  # it may refer to itself
+        return Hooks(lambda value: hooks().plain(value), lambda plain: kind(*hooks().typed(plain)))
 
     def _register(self, applies: Callable[[Any], bool], make: Callable[[Any], Hooks]) -> None:
         def make_structure(kind: Any) -> Callable[[Any, Any], Any]:
@@ -182,6 +198,14 @@ def _local(kind: Any) -> dict[str, Any]:
 
 def _is_alias(kind: Any) -> bool:
     return meaning_of(kind) is not kind
+
+
+def _has_postponed_items(kind: Any) -> bool:
+    """Return whether this is a `NamedTuple` with texts as annotations, which cattrs cannot read."""
+    if not (isinstance(kind, type) and issubclass(kind, tuple) and hasattr(kind, "_fields")):
+        return False
+    is_postponed = ForwardRef in map(type, getattr(kind, "__annotations__", {}).values())
+    return is_postponed and bool(field_hints(kind))
 
 
 def _choice(plain: Any, kind: Any) -> Any:
@@ -222,10 +246,14 @@ def _has_unhashable_keys(kind: Any) -> bool:
 
     def is_unhashable(key: Any) -> bool:
         origin = get_origin(key) or key
-        is_record = isinstance(origin, type) and field_names(origin) is not None
-        if is_record or origin is frozenset:
+        if isinstance(key, NewType):
+            return is_unhashable(meaning_of(key))
+        has_parts = isinstance(origin, type) and (
+            field_names(origin) is not None or origin in CUSTOM_TYPES or hasattr(origin, "_fields")
+        )
+        if has_parts or origin is frozenset or ... in get_args(key) or _is_alias(key):
             return True
-        return needs_hooks(meaning_of(key)) or any(map(is_unhashable, get_args(key)))
+        return needs_hooks(key) or any(map(is_unhashable, get_args(key)))
 
     return get_origin(kind) in (dict, Mapping) and any(map(is_unhashable, get_args(kind)[:1]))
 

@@ -48,7 +48,14 @@ from quorum.objects.object_graph import (
     local_fields,
 )
 from quorum.objects.pydantic_models import is_model
-from quorum.objects.records import as_key, field_defaults, field_hints, filled, only_stores_fields
+from quorum.objects.records import (
+    as_key,
+    field_defaults,
+    field_hints,
+    filled,
+    has_overrides,
+    only_stores_fields,
+)
 from quorum.objects.tuples import loads_with_tuples
 
 Column: TypeAlias = list[Any]
@@ -339,7 +346,10 @@ def _containers(
 
     parts = [read(*pair) for pair in zip(readers, column[2:], strict=True)]
     items = zip(*parts, strict=True) if kind is dict else parts[0]
-    return list(map(kind, map(islice, repeat(items), lengths)))
+    containers = list(map(kind, map(islice, repeat(items), lengths)))
+    if kind is dict and sum(map(len, containers)) != total:
+        raise ValueError("a column has two keys of one dict that only their identity tells apart")
+    return containers
 
 
 def _pack_scalars(values: list[Any]) -> Column:
@@ -360,4 +370,4 @@ def _are_all(kind: type, values: list[Any]) -> bool:
 def _is_record(kind: Any) -> bool:
     """Return False for a class that has more than its fields, as a model has those that are set."""
     has_fields = isinstance(kind, type) and bool(field_names(kind))
-    return has_fields and not is_model(kind) and not local_fields(kind)
+    return has_fields and not (is_model(kind) or local_fields(kind) or has_overrides(kind))

@@ -11,6 +11,7 @@ from typing import Any, Final, NewType, TypeVar, get_args, get_origin, get_type_
 
 import attrs
 import cbor2
+from cattrs import override
 
 from quorum.objects.object_graph import LOCAL, field_names, local_fields
 from quorum.objects.pydantic_models import (
@@ -56,6 +57,14 @@ def has_factory(kind: Any, name: str) -> bool:
         return type(attrs.fields_dict(kind)[name].default) is attrs.Factory
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
     return any(each.name == name and callable(each.default_factory) for each in fields)
+
+
+def has_overrides(kind: Any) -> bool:
+    """Return whether a field is annotated with `cattrs.override`, which changes its encoding."""
+    with suppress(NameError):
+        hints = get_type_hints(kind, include_extras=True).values()
+        return any(type(one) is type(override()) for hint in hints for one in get_args(hint))
+    return False
 
 
 def only_stores_fields(kind: Any) -> bool:

@@ -9,16 +9,17 @@ from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from types import GenericAlias
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, TypeVar
 
 import attrs
+import cattrs
 import cbor2
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
-from quorum import command
+from quorum import MachineTooOld, command, register_type
 from quorum.objects.columns import LEVELS_MAX, Columns, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
@@ -325,6 +326,88 @@ def test_a_type_that_refers_to_itself_ends_in_rows():
         job = dataclasses.replace(job, steps=[job])
     with pytest.raises(ValueError, match="unchanged"):
         Columns(Job).pack(job)
+
+
+@dataclasses.dataclass(frozen=True)
+class Point:
+    """Is converted to a dict, which cannot be a key."""
+
+    x: int
+
+
+class Edge(NamedTuple):
+    """Contains such a value. Its annotation is a text here."""
+
+    start: Point
+
+
+class Route(frozenset[int]):
+    """A custom type that is stored as a list."""
+
+
+register_type(Route, list[int], sorted, Route)
+
+Origin = NewType("Origin", Point)
+
+
+@dataclasses.dataclass(frozen=True)
+class Limits:
+    """Has a field whose type cattrs takes from its default."""
+
+    size: Final = 3
+
+
+HALVES = cattrs.override(unstruct_hook=lambda n: 2 * n, struct_hook=lambda n, _: n // 2)
+Scaled = dataclasses.make_dataclass("Scaled", [("size", Annotated[int, HALVES])], frozen=True)
+
+
+@dataclasses.dataclass(eq=False)
+class Worker:
+    """Equals only itself."""
+
+    name: str
+
+
+def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
+    """Return a machine with a dict of these keys, and an empty one that has a further field."""
+    fields: list[Any] = [("by_key", GenericAlias(dict, (key, int)))]
+    old, new = (
+        Replicated(dataclasses.make_dataclass("Keys", each, namespace={"clear": Jobs.clear})({}))
+        for each in (fields, [*fields, ("added", int, 0)])
+    )
+    old.schema = SchemaInForce(encode_schemas(old.schemas), old.schemas)
+    old.state.by_key = dict.fromkeys(keys, 1)
+    return [old, new]
+
+
+@pytest.mark.parametrize(
+    ("kind", "key"),
+    [
+        (tuple[str, ...], ("a", "b")),
+        (Edge, Edge(Point(1))),
+        (Route, Route({1})),
+        (Origin, Point(1)),
+        (Limits, Limits()),
+        (Scaled, Scaled(4)),
+    ],
+)
+def test_what_columns_hold_survives_an_upgrade(kind, key):
+    """A snapshot is verified as columns, but digests and other releases use rows."""
+    old, new = two_releases(kind, [key])
+
+    new.restore(old.snapshot())
+    old.restore(new.snapshot())
+
+    assert {key: 1} == new.state.by_key == old.state.by_key
+    assert old.state_digest() == new.state_digest()
+
+
+def test_keys_that_would_become_one_in_an_upgrade_are_refused():
+    """No item is dropped."""
+    old, new = two_releases(Worker, [Worker("a"), Worker("a")])
+
+    with pytest.raises(MachineTooOld, match="two keys"):
+        new.restore(old.snapshot())
 
 
 def test_a_reader_with_other_classes_reads_rows():
