@@ -14,13 +14,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-    suppress,
-)
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from inspect import iscoroutine
 from logging import ERROR, WARNING
@@ -43,7 +37,9 @@ from quorum.batteries.lock import (
 )
 from quorum.log import log_event
 from quorumkit.bridge.callers import Facade
+from quorumkit.bridge.from_asyncio import AsyncOpening
 from quorumkit.bridge.from_threads import is_blocking
+from quorumkit.bridge.opening import Opening
 from quorumkit.nursery import background_tasks
 
 AsyncJob: TypeAlias = Callable[[Token], Awaitable[object]]
@@ -92,7 +88,7 @@ def lead(
 
 @overload
 def leading(
-    lock: TrioLock | AsyncioLock,
+    lock: TrioLock,
     job: AsyncJob,
     *,
     name: str | None = None,
@@ -101,19 +97,29 @@ def leading(
 ) -> AbstractAsyncContextManager[None]: ...
 @overload
 def leading(
+    lock: AsyncioLock,
+    job: AsyncJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> AsyncOpening[None]: ...
+@overload
+def leading(
     lock: ThreadLock,
     job: ThreadJob,
     *,
     name: str | None = None,
     holder: str = "",
     lease: float = LEASE,
-) -> AbstractContextManager[None]: ...
+) -> Opening[None]: ...
 def leading(
     lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
 ) -> Any:
     """Take part in the election in the background, and run `job(token)` whenever elected.
 
     The block begins at once. At its end the job is cancelled and awaited, and the lock is released.
+    With asyncio and threads, `open()` and `close()` can take the place of the block.
 
     A job that raises is logged with its traceback. Another process takes over, and this one takes
     part again after five seconds. A job that returns keeps the lock, so it runs once for each
@@ -122,10 +128,12 @@ def leading(
     check_lease(lease)
     if is_blocking(lock):
         manager = leading(lock.inner, _in_thread(job), name=name, holder=holder, lease=lease)
-        return lock.callers.enter(manager)
+        return Opening(lambda _: lock.callers.enter(manager))
     turn = partial(hold, lock, name=name, holder=holder, lease=lease)
-    in_background = _asyncio_task if isinstance(lock, Facade) else _trio_task
-    return in_background(partial(_keep_leading, turn, job))
+    run = partial(_keep_leading, turn, job)
+    if isinstance(lock, Facade):
+        return AsyncOpening(lambda _: _asyncio_task(run))
+    return _trio_task(run)
 
 
 async def _lead(turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob) -> None:
@@ -194,6 +202,10 @@ def _in_thread(job: ThreadJob) -> AsyncJob:
         except LeaseLost:
             trio.from_thread.check_cancelled()  # the end of the block is no loss
             raise
+        except Exception:
+            raise
+        except BaseException as error:  # such as `sys.exit`: it would end all servers of the process
+            raise RuntimeError(f"the job's thread has ended with {error!r}") from error
 
     return lambda token: trio.to_thread.run_sync(run, token, limiter=trio.CapacityLimiter(1))
 

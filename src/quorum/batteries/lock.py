@@ -40,6 +40,7 @@ from quorum import (
     Moment,
     QuorumError,
     Replica,
+    Stopped,
     Unavailable,
     command,
 )
@@ -135,7 +136,7 @@ class Lock:
     @command
     def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
         """Extend the lease, counting from now; return False if the token does not hold the lock."""
-        if token != self.token:
+        if not token or token != self.token:
             return False
         self.until = at.time + lease
         return True
@@ -143,7 +144,7 @@ class Lock:
     @command
     def release(self, token: int) -> bool:
         """Release the lock; return False if the token does not hold it."""
-        if token != self.token:
+        if not token or token != self.token:
             return False
         self.token, self.holder, self.until = 0, "", 0.0
         return True
@@ -330,11 +331,15 @@ async def _hold(
     one = _LockReference(lock, name, holder, lease)
     number, asked = await _acquire(one)
     token = Token(number, one.trusted_until(asked))
+    until_the_end = trio.CancelScope(shield=True)
     try:
         async with background_tasks() as nursery:
             with trio.CancelScope(deadline=token.deadline) as block:
-                nursery.start_soon(_keep, one, token, asked, block)
-                yield token
+                nursery.start_soon(_keep, one, token, asked, block, until_the_end)
+                try:
+                    yield token
+                finally:
+                    until_the_end.cancel()
             token.check()
     finally:
         token.end()
@@ -375,8 +380,18 @@ async def _refresh(lock: _LockReference, token: int, asked: float) -> float | No
     )
 
 
-async def _keep(lock: _LockReference, token: Token, asked: float, block: trio.CancelScope) -> None:
-    """Renew the lease long before it ends, and move the deadline of the block with it."""
+async def _keep(
+    lock: _LockReference,
+    token: Token,
+    asked: float,
+    block: trio.CancelScope,
+    until_the_end: trio.CancelScope,
+) -> None:
+    """Renew the lease long before it ends, and move the deadline of the block with it.
+
+    A block that is cancelled from outside may still clean up, or wait for a thread. Its token ends,
+    which tells that thread to stop, but the lease is renewed until the block has ended.
+    """
     try:
         while True:
             await trio.sleep_until(asked + lock.period)
@@ -384,6 +399,13 @@ async def _keep(lock: _LockReference, token: Token, asked: float, block: trio.Ca
             if not await lock.renew(int(token)) or not token.seconds_left():
                 return
             block.deadline = token.deadline = lock.trusted_until(asked)
+    except trio.Cancelled:
+        token.end()
+        with until_the_end, suppress(Stopped):
+            await trio.sleep_until(asked + lock.period)
+            while await lock.renew(int(token)):
+                await trio.sleep(lock.period)
+        raise
     finally:
         token.end()
         block.cancel()

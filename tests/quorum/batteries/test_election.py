@@ -1,6 +1,7 @@
 """`lead` and `leading` are called in the same way in trio, asyncio and threads."""
 
 import asyncio
+import gc
 import queue
 import time
 from contextlib import suppress
@@ -139,14 +140,18 @@ def test_an_asyncio_job_that_awaits_a_cancelled_task_has_failed(caplog, short_pa
     assert RuntimeError in failures(caplog)
 
 
-def test_a_thread_leads_until_its_token_has_ended(caplog, short_pause):
+@pytest.mark.parametrize(
+    ("error", "logged"),
+    [(KeyError, KeyError), (SystemExit, RuntimeError), (asyncio.CancelledError, RuntimeError)],
+)
+def test_a_thread_leads_until_its_token_has_ended(error, logged, caplog, short_pause):
     """A failed job is restarted. The end of the block waits for the thread, and is no failure."""
     events, tokens = queue.Queue(), []
 
     def job(token):
         tokens.append(token)
         if len(tokens) == 1:
-            raise KeyError
+            raise error
         events.put("running")
         try:
             while True:
@@ -162,8 +167,66 @@ def test_a_thread_leads_until_its_token_has_ended(caplog, short_pause):
         lead(lock, tokens.append)
 
     assert tokens[0] < tokens[1] < tokens[2]
-    assert [KeyError] == failures(caplog)
+    assert [logged] == failures(caplog)
     assert "lease_lost" not in {one.event for one in caplog.records}
+
+
+async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock):
+    """Its last step takes several leases, as that of a thread may. Its token has ended at once."""
+    events, is_running = [], trio.Event()
+
+    async def slow(token):
+        is_running.set()
+        with trio.CancelScope(shield=True):
+            await trio.sleep(60)
+        events.append(("slow", token.seconds_left()))
+
+    async def successor(_token):
+        events.append("successor")
+
+    async with open_cluster(Lock) as cluster, trio.open_nursery() as nursery:
+        async with leading(cluster.replicas["n1"], slow):
+            await is_running.wait()
+            nursery.start_soon(lead, cluster.replicas["n2"], successor)
+
+    assert [("slow", 0), "successor"] == events
+
+
+def test_a_thread_leads_from_open_to_close():
+    """Flask and Django have no block for it, and may keep no reference."""
+    tokens = queue.Queue()
+    with blocking.open_replica("ann", Lock(), **alone()) as lock:
+        opening = leading(lock, tokens.put)
+        opening.open()
+        tokens.get(timeout=60).check()
+        opening.close()
+        assert lock.read(Lock.is_free)
+
+        leading(lock, tokens.put).open()
+        gc.collect()
+        tokens.get(timeout=60).check()
+
+
+def test_asyncio_leads_from_open_to_close():
+    """The hooks for start and stop may run in different tasks."""
+
+    async def main():
+        tokens = asyncio.Queue()
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            opening = leading(lock, tokens.put)
+            await asyncio.create_task(opening.open())
+            (await tokens.get()).check()
+            await opening.close()
+            assert await lock.read(Lock.is_free)
+
+    asyncio.run(main())
+
+
+def test_the_token_of_a_failed_attempt_holds_no_lock():
+    """`acquire` returns 0 then, which is also the token of a free lock."""
+    with blocking.open_replica("ann", Lock(), **alone()) as lock:
+        assert not lock.do(Lock.renew, 0, 15.0)
+        assert not lock.do(Lock.release, 0)
 
 
 def test_a_thread_refuses_an_async_job():
