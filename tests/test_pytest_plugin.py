@@ -2,8 +2,10 @@
 
 import asyncio
 import itertools
+import queue
 import subprocess
 import sys
+import threading
 import tomllib
 from contextlib import ExitStack
 from pathlib import Path
@@ -15,7 +17,7 @@ import catalog
 from examples.gpus import GPUS, Offer, Worker, Workers
 from pytest_quorumkit import quorum_cluster  # noqa: F401 - also if this tree is not installed
 from pytest_quorumkit.cluster import start_cluster
-from quorum import Config, MachineFailed, Stopped, command
+from quorum import Config, ConfigError, MachineFailed, Stopped, command
 from quorum.batteries import Counter, Lock, leading
 
 # ruff: noqa: F811 - the fixture is imported
@@ -69,6 +71,26 @@ def test_a_kill_cancels_the_job_of_an_asyncio_test(quorum_cluster):
             assert first < await events.get()
 
     asyncio.run(main())
+
+
+def test_the_error_of_a_server_that_cannot_start_reaches_the_test(quorum_cluster):
+    """Here the user has forgotten `@command`."""
+
+    @define
+    class Plain:
+        total: int = 0
+
+    with pytest.raises(ConfigError, match="@command"):
+        quorum_cluster(Plain)
+
+
+@pytest.mark.long
+def test_features_leave_the_threads_of_the_application_alone(quorum_cluster):
+    """In the trio thread, a job would stop all servers for as long as it runs."""
+    quorum_cluster(GPUS, servers=1)
+    lock, threads = quorum_cluster(Lock, config=FAST, servers=1)["s1"], queue.Queue()
+    with leading(lock, lambda _token: threads.put(threading.get_ident())):
+        assert lock.peek(lambda _lock: threading.get_ident()) != threads.get(timeout=60)
 
 
 @pytest.mark.long

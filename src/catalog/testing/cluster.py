@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from hashlib import sha256
 from random import Random
 from typing import Final, TypeAlias, TypeVar
 from uuid import UUID
 
 import trio
+import trio.testing
 from attrs import define, field
 
 import quorum
@@ -226,8 +227,8 @@ async def open_cluster(
 ) -> AsyncIterator[Cluster]:
     """Run nodes with these features on a network in memory, from their first leader on.
 
-    Use trio's `MockClock` (pytest-trio: `autojump_clock`), so that timeouts take no time. While the
-    block lasts, `trio.to_thread.run_sync` calls its function directly.
+    Use trio's `MockClock` (pytest-trio: `autojump_clock`), so that timeouts take no time. With that
+    clock, `trio.to_thread.run_sync` calls its function directly while the block lasts.
 
     Args:
         features: those of every node.
@@ -244,7 +245,8 @@ async def open_cluster(
     """
     voters = [f"s{number + 1}" for number in range(servers)]
     names = [*voters, *(f"c{number + 1}" for number in range(clients))]
-    with without_threads(), _raising_logged_faults():
+    is_virtual = isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
+    with without_threads() if is_virtual else nullcontext(), _raising_logged_faults():
         async with background_tasks() as nursery:
             cluster = Cluster(
                 nursery,

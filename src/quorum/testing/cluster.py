@@ -199,8 +199,8 @@ async def open_cluster(
     async with trio.open_nursery() as nursery:
         members = Members(voters=tuple(names))
         cluster = Cluster(nursery, machine, members, config, network or MemoryNetwork())
-        await cluster.start()
         try:
+            await cluster.start()
             yield cluster
             await _check_replicas(cluster)
         except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
