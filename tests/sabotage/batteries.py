@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from quorum.batteries import leases, lock
 from quorum.objects.batch_format import join_calls
 from quorum.trio.remote.service import Service
@@ -16,6 +18,7 @@ def lease_trusted_for_too_long(patch):
     patch.setattr(lock, "TRUSTED", 2.5)
 
 
+ELECTION = "tests/quorum/batteries/test_election.py::"
 LEASES = "tests/quorum/batteries/test_leases.py::"
 CLIENT = "tests/quorum/trio/test_client.py::"
 
@@ -43,6 +46,13 @@ WAITING = "tests/quorum/batteries/test_waiting.py::"
 def cancelled_wait_keeps_its_item(patch):
     """Drops an item that was taken for a caller that is gone."""
     patch.setattr(Claim, "abandon", lambda _claim: None)
+
+
+@broken(Named(ELECTION + "test_a_cancelled_job_keeps_the_lock_until_it_has_ended"))
+def lease_ends_with_the_cancellation(patch):
+    """A lease is not renewed while its cancelled block is still running."""
+    keep = lock._keep
+    patch.setattr(lock, "_keep", lambda *arguments: keep(*arguments[:-1], trio.CancelScope()))
 
 
 @broken(Named(WAITING + "test_a_thread_notices_the_loss_while_the_trio_thread_is_busy"))

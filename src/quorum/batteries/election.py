@@ -204,7 +204,9 @@ def _in_thread(job: ThreadJob) -> AsyncJob:
             raise
         except Exception:
             raise
-        except BaseException as error:  # such as `sys.exit`: it would end all servers of the process
+        except (
+            BaseException
+        ) as error:  # such as `sys.exit`: it would end all servers of the process
             raise RuntimeError(f"the job's thread has ended with {error!r}") from error
 
     return lambda token: trio.to_thread.run_sync(run, token, limiter=trio.CapacityLimiter(1))
