@@ -403,7 +403,7 @@ async def _keep(
         token.end()
         with until_the_end, suppress(Stopped):
             await trio.sleep_until(asked + lock.period)
-            while await lock.renew(int(token)):
+            while await lock.renew(int(token)):  # noqa: ASYNC110 - it polls nothing
                 await trio.sleep(lock.period)
         raise
     finally:

@@ -184,10 +184,13 @@ async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock)
     async def successor(_token):
         events.append("successor")
 
-    async with open_cluster(Lock) as cluster, trio.open_nursery() as nursery:
-        async with leading(cluster.replicas["n1"], slow):
-            await is_running.wait()
-            nursery.start_soon(lead, cluster.replicas["n2"], successor)
+    async with (
+        open_cluster(Lock) as cluster,
+        trio.open_nursery() as nursery,
+        leading(cluster.replicas["n1"], slow),
+    ):
+        await is_running.wait()
+        nursery.start_soon(lead, cluster.replicas["n2"], successor)
 
     assert [("slow", 0), "successor"] == events
 
