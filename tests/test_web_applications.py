@@ -22,8 +22,9 @@ from benchmarks.cluster import free_ports
 ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "examples"
 NAMES = ("ann", "bob", "cem")
-PATIENT = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "600", "GUNICORN_CMD_ARGS": "--timeout=600"}
-"""With their defaults, servers on a loaded machine kill workers that start slowly."""
+PATIENT = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "20", "GUNICORN_CMD_ARGS": "--timeout=600"}
+"""With their defaults, servers on a loaded machine kill workers that start slowly. uvicorn may
+wait for the whole health check of a worker that ends, so that must stay short."""
 
 
 @pytest.fixture

@@ -253,9 +253,10 @@ def keep_alive(stream: trio.SocketStream) -> None:
 _not_for_children: WeakSet[trio.socket.SocketType] = WeakSet()
 
 
-def close_in_children(stream: trio.SocketStream) -> None:
+def close_in_children(stream: trio.abc.Stream) -> None:
     """Let a connection end with this process, although a child of `os.fork` outlives it."""
-    _not_for_children.add(stream.socket)
+    if isinstance(stream, trio.SocketStream):
+        _not_for_children.add(stream.socket)
 
 
 def _close_inherited() -> None:

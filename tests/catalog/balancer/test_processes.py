@@ -23,11 +23,13 @@ pytestmark = pytest.mark.long
 
 TIMEOUT = 3.0
 PATIENT = {
-    "uvicorn": ["--timeout-keep-alive=600", "--timeout-worker-healthcheck=600"],
+    "uvicorn": ["--timeout-keep-alive=600", "--timeout-worker-healthcheck=20"],
     "gunicorn": ["--keep-alive=600", "--timeout=600", "--graceful-timeout=600"],
     "hypercorn": ["--keep-alive=600", "--graceful-timeout=600"],
 }
-"""With their defaults, servers on a loaded machine kill workers, and close connections in use."""
+"""With their defaults, servers on a loaded machine kill workers, and close connections in use.
+uvicorn may also wait for the whole health check of a worker that ends, so that is below `PATIENCE`.
+"""
 
 
 @pytest.fixture
