@@ -36,6 +36,7 @@ DESCRIBING_PRAGMAS: Final = frozenset(
 
 _FILE_PRAGMAS: Final = frozenset(
     {"journal_mode", "locking_mode", "synchronous", "auto_vacuum", "query_only", "optimize"}
+    | {"max_page_count"}  # its error is that of a full disk, which would stop all servers
 )
 """Pragmas that applications set on each connection, but that are ours to choose."""
 

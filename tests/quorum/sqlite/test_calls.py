@@ -199,6 +199,13 @@ def test_the_usual_settings_of_an_application_do_not_change_how_the_file_is_kept
     assert ["a"] == names(machine)
 
 
+def test_a_limit_of_pages_stops_no_server():
+    """Each server would take it for its full disk, also after a restart."""
+    machine = start(kind=preparing("PRAGMA max_page_count = 20"))
+    apply(machine, 1, run("INSERT INTO codes VALUES (zeroblob(200000))"))
+    assert [[1]] == select(machine, "SELECT count(*) FROM codes")
+
+
 def test_no_database_can_be_attached_beforehand(tmp_path):
     """Commands could write to it, and no snapshot would have those rows."""
     with pytest.raises(ConfigError, match="would not be replicated"):

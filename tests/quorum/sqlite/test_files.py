@@ -180,7 +180,7 @@ def test_the_digest_ignores_the_order_of_rows_and_the_tables_of_litestream():
 def test_the_digest_ignores_the_comments_that_a_tracer_appends():
     """OpenTelemetry's differ by server, and SQLite stores them. A string is no comment."""
 
-    def digest(trace: str, default: str) -> bytes:
+    def digest(trace: str, default: str) -> object:
         machine = start()
         changes = "CREATE INDEX i ON items (name)", f"ALTER TABLE items ADD a DEFAULT '{default}'"
         apply(machine, 1, run(*(f"{each}{trace}" for each in changes)))
