@@ -265,12 +265,12 @@ async def test_a_transaction_that_loses_its_answer_and_its_permission_is_in_doub
         propose = raft.propose
 
         async def propose_and_revoke(command: bytes) -> None:
-            raft.propose = propose
+            raft.propose = propose  # type: ignore[method-assign]
             await propose(command)
             await grant(node, {"notes": "read"}, policy)
             raise Indeterminate("the answer is lost")
 
-        raft.propose = propose_and_revoke
+        raft.propose = propose_and_revoke  # type: ignore[method-assign]
         with pytest.raises(Indeterminate, match="may have happened"):
             await writer.do(Transaction([AddForTeam(Note("b"))]))
         assert ("a", "b") == await node.with_token(ROOT).read(Names())
