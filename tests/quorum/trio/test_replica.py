@@ -73,12 +73,11 @@ class Pair:
 
 
 @define
-class NewCounter:
+class NewCounter(Counter):
     """The next release: a renamed method with a new argument, a new field, a new command."""
 
-    total: int = 0
-    numbers: list[int] = field(factory=list)
     step: int = 1
+    add = None  # type: ignore[assignment]
 
     @command(name="add", added={"times": 3})
     def count(self, number: int, times: int = 1) -> int:
