@@ -127,7 +127,8 @@ async def test_a_member_whose_large_packets_are_lost_reports_it(autojump_clock, 
             return await receive_some(max_bytes)
 
         if VICTIM in (port.address, to):
-            stream.send_all, stream.receive_some = send_small, receive_small
+            monkeypatch.setattr(stream, "send_all", send_small)
+            monkeypatch.setattr(stream, "receive_some", receive_small)
         return stream
 
     async with open_cluster() as cluster:
