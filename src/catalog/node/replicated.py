@@ -131,6 +131,10 @@ class Running:
         """Describe why there is no leader."""
         return self.autopilot.outage()
 
+    async def wait_leader(self) -> str:
+        """Wait until a leader is known, and return its name."""
+        return await self.server.wait_leader()
+
 
 @define(eq=False)
 class Requests:

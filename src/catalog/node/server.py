@@ -153,6 +153,10 @@ class RunningServer:
         """Describe why there is no leader."""
         return self.autopilot.outage()
 
+    async def wait_leader(self) -> str:
+        """Wait until a leader is known, and return its name."""
+        return await self.raft.wait_leader()
+
     async def while_leading(
         self,
         work: Callable[[], Awaitable[float]],

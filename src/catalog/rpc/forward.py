@@ -12,6 +12,7 @@ The sender of a command then repeats it in its session; see `catalog.store.write
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from random import Random
 from typing import Any, Final, Protocol
@@ -72,6 +73,14 @@ class RetryBudget:
         self._pauses = self._pauses or pauses(*PAUSE_SECONDS, self._random)
         await trio.sleep(min(remaining, next(self._pauses)))
 
+    async def wait_leader(self, server: LocalServer) -> None:
+        """Wait until a leader is known, the server has stopped, or the time is up.
+
+        Many requests that kept trying would leave the server no time for its election.
+        """
+        with trio.move_on_at(self._deadline), suppress(quorum.QuorumError):
+            await server.wait_leader()
+
 
 class LocalServer(Protocol):
     """The Raft server of this agent."""
@@ -82,6 +91,9 @@ class LocalServer(Protocol):
 
     def outage(self) -> str:
         """Describe why there is no leader."""
+
+    async def wait_leader(self) -> object:
+        """Wait until a leader is known."""
 
 
 class ServerRoute:
@@ -110,12 +122,12 @@ class ServerRoute:
         """See `Route.ask`."""
         budget = RetryBudget(self._hold, self._random)
         while True:
-            leader, differs = None, False
+            leader, differs, is_leaderless = None, False, False
             error: CatalogError | None = None
             try:
                 return await self._answer(request)
             except quorum.NotLeader as refusal:  # the usual case at a follower needs no error text
-                leader = refusal.leader
+                leader, is_leaderless = refusal.leader, refusal.leader is None
             except (quorum.Superseded, quorum.StateDiffers) as refusal:
                 error, differs = NoLeader(str(refusal)), isinstance(refusal, quorum.StateDiffers)
             except Overloaded as refusal:
@@ -133,7 +145,8 @@ class ServerRoute:
                 error = refusal
             if no_forward:
                 raise NotLeading(str(error or self._no_leader()))
-            for address in self._others(request, leader, differs=differs):
+            others = self._others(request, leader, differs=differs)
+            for address in others:
                 try:
                     return await self._connections.fetch(
                         address, request, no_forward=True, timeout=self._hold + MARGIN_SECONDS
@@ -146,6 +159,8 @@ class ServerRoute:
                     if not request.REPEATABLE:
                         raise
             await budget.pause(error or self._no_leader())
+            if is_leaderless and not others and not isinstance(server := self._local(), str):
+                await budget.wait_leader(server)
 
     def _others(self, request: Request[Any], leader: str | None, *, differs: bool) -> list[Address]:
         """Return the servers that can perhaps answer what this one cannot.

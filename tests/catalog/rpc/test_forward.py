@@ -38,6 +38,7 @@ class Script:
     def __init__(self, *answers) -> None:
         self.answers = list(answers)
         self.asked: list[Any] = []
+        self.elected_at = 0.0
 
     def _next(self, whom):
         self.asked.append(whom)
@@ -49,6 +50,9 @@ class Script:
     async def answer(self, request):
         await trio.sleep(0.001)
         return self._next(request)
+
+    async def wait_leader(self):
+        await trio.sleep_until(self.elected_at)
 
     def in_doubt(self, _address) -> bool:
         return False
@@ -67,7 +71,9 @@ def local(replica, connections=None, bootstrapped=(), outage="no leader") -> Ser
     state = replica or "the servers have not found each other yet"
     if not isinstance(state, str):
         handlers = dict.fromkeys((Write, Get, ReadSnapshot, RestoreChunk), replica.answer)
-        state = SimpleNamespace(handlers=handlers, outage=lambda: outage)
+        state = SimpleNamespace(
+            handlers=handlers, outage=lambda: outage, wait_leader=replica.wait_leader
+        )
     return ServerRoute(
         connections,
         lambda: {"a": A},
@@ -104,6 +110,16 @@ async def test_retries_end_after_the_hold_time(autojump_clock, error, becomes):
     with pytest.raises(becomes):
         await local(Script(error)).ask(WRITE)
     assert 7.0 <= trio.current_time() - begun < 8.0
+
+
+@pytest.mark.parametrize("elected_at", [5.0, 100.0])
+async def test_a_request_rests_while_there_is_no_leader(autojump_clock, elected_at):
+    """It is tried once more, after the election or at the end of the hold time."""
+    replica = Script(quorum.NotLeader(None), DONE)
+    replica.elected_at = elected_at
+
+    assert DONE == await local(replica).ask(WRITE)
+    assert min(elected_at, 7.0) == pytest.approx(trio.current_time(), abs=0.01)
 
 
 async def test_an_unknown_outcome_is_raised_at_once(autojump_clock):
