@@ -52,7 +52,11 @@ def cancelled_wait_keeps_its_item(patch):
 def lease_ends_with_the_cancellation(patch):
     """A lease is not renewed while its cancelled block is still running."""
     keep = lock._keep
-    patch.setattr(lock, "_keep", lambda *arguments: keep(*arguments[:-1], trio.CancelScope()))
+
+    def unshielded(one, token, asked, block, _until_the_end):
+        return keep(one, token, asked, block, trio.CancelScope())
+
+    patch.setattr(lock, "_keep", unshielded)
 
 
 @broken(Named(WAITING + "test_a_thread_notices_the_loss_while_the_trio_thread_is_busy"))

@@ -173,7 +173,8 @@ def test_a_thread_leads_until_its_token_has_ended(error, logged, caplog, short_p
 
 async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock):
     """Its last step takes several leases, as that of a thread may. Its token has ended at once."""
-    events, is_running = [], trio.Event()
+    events: list[object] = []
+    is_running = trio.Event()
 
     async def slow(token):
         is_running.set()
