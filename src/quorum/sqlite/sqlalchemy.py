@@ -37,7 +37,7 @@ with from_extra("sqlalchemy"):
         event,
     )
     from sqlalchemy.dialects import registry
-    from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler
+    from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteDialect
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
     from sqlalchemy.orm import Session
     from sqlalchemy.schema import CreateIndex, CreateTable
@@ -180,7 +180,7 @@ class _Dialect(SQLiteDialect_pysqlite):
 
     def get_table_options(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
         options: dict[str, Any] = {}
-        with suppress(NotImplementedError):  # as in SQLAlchemy 2.0.30
+        if "get_table_options" in vars(SQLiteDialect):  # SQLAlchemy 2.0.30 lacks it
             options = super().get_table_options(connection, table_name, *args, **kw)
         if has_autoincrement(_definition(connection, table_name)):
             return {**options, "sqlite_autoincrement": True}
