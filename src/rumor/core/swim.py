@@ -311,7 +311,8 @@ def _on_event(state: State, event: Event) -> None:
                 lazy_push.on_ihaves(state, source, message, items)
         case RequestReceived(call, request):
             isolation.on_message(state)
-            self_check.disprove(state, Fault.ADDRESS)
+            if not isinstance(request, Join):  # it went to a seed, not to the advertised address
+                self_check.disprove(state, Fault.ADDRESS)
             _on_request(state, call, request)
         case ReplyReceived(ticket, reply):
             _end_ticket(state, ticket)

@@ -221,6 +221,39 @@ async def test_a_member_with_a_wrong_address_reports_it(autojump_clock, caplog):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("wrong", [{2}, {0, 1, 2}], ids=["one member", "all members"])
+async def test_a_seed_with_a_wrong_address_reports_it(autojump_clock, wrong):
+    """Joins reach it at its real address, which says nothing about the advertised one."""
+    async with open_cluster() as cluster:
+        seeds = [f"10.0.0.{number + 1}:7946" for number in range(3)]
+        members = []
+        for number in range(3):
+            advertise = f"10.9.9.{number + 1}:7946" if number in wrong else None
+            members.append(await cluster.start(number, seeds=seeds, advertise=advertise))
+        await trio.sleep(120)
+
+        for number, member in enumerate(members):
+            assert ({Fault.ADDRESS.value} if number in wrong else set()) == causes(member)
+            assert member.agent.name not in [one.member.name for one in member.only(Reachable)]
+
+
+@pytest.mark.long
+async def test_a_member_with_a_wrong_address_fetches_the_events_that_it_has_missed(autojump_clock):
+    """No other member can begin an exchange with it, and no later event shows the gap."""
+    async with open_cluster() as cluster:
+        ann, *_ = await cluster.boot(4)
+        victim = await cluster.start(4, advertise="10.9.9.9:7946")
+        await trio.sleep(20)
+        cluster.network.cut([VICTIM])
+        await ann.agent.broadcast("last")
+        await trio.sleep(5)
+        cluster.network.heal()
+        await trio.sleep(40)
+
+        assert (1, 0) == victim.account
+
+
+@pytest.mark.long
 async def test_losses_partitions_and_crashes_are_not_taken_for_it(autojump_clock):
     """Streams fail and members are suspected, but no member is half reachable."""
     async with open_cluster() as cluster:
