@@ -115,18 +115,22 @@ async def open_sockets(
 ) -> SocketPort:
     """Open UDP and TCP at `bind`, or only UDP if there is a listener already.
 
-    The host ``::`` stands for all addresses of the machine, IPv6 and IPv4.
+    The host ``::`` stands for all addresses of the machine, IPv6 and IPv4. Of the addresses of a
+    host name, UDP and TCP use the same one, and IPv4 comes first.
     """
     host, number = bind
     if listener is not None:
         udp = _open_udp(host, number)
         return SocketPort(_address_of(udp), listener, udp)
     for attempt in range(PORT_ATTEMPTS_MAX):
-        (tcp, *others) = await open_tcp_listeners((host, number))
+        listeners = await open_tcp_listeners((host, number))
+        tcp, *others = sorted(listeners, key=lambda one: one.socket.family != socket.AF_INET)
         for other in others:
             await other.aclose()
+        chosen_host, chosen_number, *_ = tcp.socket.getsockname()
         try:
-            udp = _open_udp(host, tcp.socket.getsockname()[1])
+            # An IPv6 address stays as it was given, because it may have a zone.
+            udp = _open_udp(host if ":" in host else chosen_host, chosen_number)
         except OSError as error:
             await tcp.aclose()
             if error.errno not in PORT_TAKEN or number != 0 or attempt == PORT_ATTEMPTS_MAX - 1:

@@ -91,11 +91,20 @@ class SeedList:
     def _text(self, checksum: int) -> str:
         return seed_text(self._seeds[checksum]) if checksum in self._seeds else "a seed"
 
-    def _lead_only_to(self, own: Iterable[Address], checksums: Iterable[int]) -> bool:
-        """Return true if all these seeds were resolved, and to addresses in `own` only."""
-        addresses = [address for seed in checksums for address in self._addresses.get(seed, [])]
-        known = set(own)
-        return not any(seed in self._problems for seed in checksums) and known >= set(addresses)
+    def _lead_only_to(self, own: Container[Address], checksums: Iterable[int]) -> bool:
+        """Return true if all these seeds were resolved, and to this agent only."""
+        return not any(seed in self._problems or self._others(seed, own) for seed in checksums)
+
+    def _others(self, checksum: int, own: Container[Address]) -> list[Address]:
+        """Return the addresses of a seed that do not stand for this agent.
+
+        A name such as ``localhost`` lists the agent's machine twice, for IPv4 and for IPv6. So if a
+        seed has an address in `own`, only its addresses of the same version count.
+        """
+        addresses = self._addresses.get(checksum, [])
+        if is_ipv6 := {":" in address[0] for address in addresses if address in own}:
+            addresses = [address for address in addresses if (":" in address[0]) in is_ipv6]
+        return [address for address in addresses if address not in own]
 
     def _failures(
         self, checksums: Iterable[int], reason: Callable[[Address], str], own: Container[Address]
@@ -106,8 +115,7 @@ class SeedList:
             text = self._text(checksum)
             if checksum in self._problems:
                 parts.append(f"{text}: {self._problems[checksum]}")
-            for address in self._addresses.get(checksum, []):
-                if address not in own:
-                    at = format_address(address)
-                    parts.append(f"{at if at == text else f'{text} at {at}'}: {reason(address)}")
+            for address in self._others(checksum, own):
+                at = format_address(address)
+                parts.append(f"{at if at == text else f'{text} at {at}'}: {reason(address)}")
         return "; ".join(parts)

@@ -607,6 +607,22 @@ def has_ipv6() -> bool:
     return True
 
 
+async def test_a_member_bound_to_a_name_with_both_ip_versions_can_be_joined(monkeypatch) -> None:
+    """Many systems list `::1` first for `localhost`; UDP and TCP must use the same address."""
+    if not has_ipv6():
+        pytest.skip("this machine has no IPv6")
+    look_up = trio.socket.getaddrinfo
+
+    async def both_versions(host, *arguments, **options):
+        hosts = ["::1", "127.0.0.1"] if host == "localhost" else [host]
+        return [found for one in hosts for found in await look_up(one, *arguments, **options)]
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", both_versions)
+    async with open_agent("a", bind="localhost:0") as a, open_agent("b") as b:
+        assert "127.0.0.1" == a.address[0]
+        assert 1 == await b.join([a.address])
+
+
 async def test_members_may_have_addresses_of_ipv6() -> None:
     """They join over a stream, and receive updates in datagrams."""
     if not has_ipv6():

@@ -174,6 +174,18 @@ async def test_seeds_that_lead_only_to_the_agent_itself_are_reported(
             await eventually(lambda: {"a", "b"} == set(a.members), 5)
 
 
+async def test_a_name_for_both_ip_versions_of_the_own_machine_is_no_failed_seed(
+    autojump_clock: Clock, names: Names, run: Any
+) -> None:
+    """The agent listens at only one of them. A silent member among the addresses still counts."""
+    names.names[NAME] = ["fd00::1", "10.0.0.1"]
+    async with run("a", "10.0.0.1") as a:
+        assert 0 == await a.join([(NAME, PORT)])
+        names.names[NAME] += ["fd00::2", "10.0.0.2"]
+        with pytest.raises(JoinFailed, match=r"10\.0\.0\.2"):
+            await a.join([(NAME, PORT)])
+
+
 async def test_an_agent_recognises_itself_at_another_address(
     autojump_clock: Clock, run: Any
 ) -> None:
