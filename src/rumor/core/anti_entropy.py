@@ -14,8 +14,8 @@ list with another one's now and then, and both send what the other lacks:
 So a comparison without a difference costs 16 bytes in a ping that is sent anyway. A member that is
 reachable only over streams gets no fingerprints, so the lists are compared after each of its stream
 acks. A member whose last streams have failed compares over a stream even if the lists are equal, so
-that :mod:`rumor.core.self_check` learns whether the fault lasts. So does a member that nobody reaches
-at its address, because no other member can begin an exchange with it.
+that :mod:`rumor.core.self_check` learns whether the fault lasts. So does a member that nobody
+reaches at its address, because no other member can begin an exchange with it.
 
 A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
