@@ -118,7 +118,8 @@ class SocketNetwork:
             tls=tls,
             bootstrap_wait=0,
         )
-        links.accepts_cluster = self.connections.identity.accepts
+        identity = self.connections.identity  # a founder learns it by gossip or from its own log
+        links.accepts_cluster = lambda theirs: bool(identity.id) and identity.accepts(theirs)
         return links
 
     async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:

@@ -350,7 +350,10 @@ class TcpLinks:
         return Hello(self.cluster, self.id, purpose, self._receiver.identity)
 
     def _check_cluster(self, name: NodeId, theirs: Identity) -> None:
-        if theirs.cluster_id and not self.accepts_cluster(theirs.cluster_id):
+        assert self._receiver is not None, "the server runs"
+        ours = self._receiver.identity
+        is_ours = theirs.cluster_id in ("", ours.cluster_id, ours.proposed_id)
+        if not is_ours and not self.accepts_cluster(theirs.cluster_id):
             raise WrongCluster(
                 f"{name} belongs to the cluster with ID {theirs.cluster_id}, and this server to "
                 f"another one: refused"

@@ -12,9 +12,10 @@ import trio
 import catalog
 import rumor
 from benchmarks.cluster import free_ports
-from catalog import Unavailable
+from catalog import AgentConfig, Unavailable
 from catalog.balancer.connection import AgentAccess
 from catalog.cluster.requests import Info
+from catalog.cluster.sockets import open_network
 from catalog.config.autopilot import AutopilotConfig
 from catalog.operator import Health, JoinGossip, Peers, Ready
 from catalog.rpc.connections import open_connections
@@ -104,6 +105,15 @@ async def test_the_next_client_of_a_balancer_keeps_a_cluster_that_was_learned_la
         async for report in reports:
             if "belongs to the cluster with ID" in report:
                 break
+
+
+async def test_a_founder_takes_no_log_of_a_cluster_that_it_has_not_heard_of():
+    """Between the start of Raft and the first election, a leader next door may call it."""
+    async with open_network(AgentConfig("s1", bind="127.0.0.1:0", **SOLE), None) as network:
+        links = network.open_links()
+        assert not links.accepts_cluster("1d")
+        network.connections.identity.learn("1d")
+        assert links.accepts_cluster("1d")
 
 
 async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypatch):
