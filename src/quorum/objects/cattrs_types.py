@@ -87,7 +87,7 @@ class Converter(Cbor2Converter):
         self._register(is_field_type, lambda kind: field_type_hooks(kind, self._hooks))
         self._register(is_model, lambda kind: model_hooks(kind, self._hooks))
         self._register(_is_alias, self._alias_hooks)
-        self._register(_has_postponed_items, self._named_tuple_hooks)
+        self._register(_has_hidden_items, self._named_tuple_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
         self.register_structure_hook_func(_is_literal, _choice)
         for kind in CUSTOM_TYPES:
@@ -139,7 +139,7 @@ class Converter(Cbor2Converter):
         return Hooks(self.get_unstructure_hook(kind), lambda plain: read(plain, kind))
 
     def _check_parts(self, kind: Any, seen: set[Any]) -> None:
-        """Look up the hooks that models, unions and aliases would look up at their first use."""
+        """Look up the hooks that would otherwise be looked up, and missed, at their first use."""
         origin, parts = get_origin(kind) or kind, list(get_args(kind))
         if origin in (Annotated, Literal):
             parts = parts[:1] if origin is Annotated else []
@@ -151,7 +151,8 @@ class Converter(Cbor2Converter):
             parts += field_hints(origin).values()
         for part in parts:
             self._check_parts(part, seen)
-            if is_model(kind) or _is_alias(kind) or (needs_hooks(kind) and part is not NoneType):
+            is_late = is_model(kind) or _is_alias(kind) or _lacks_arguments(part)
+            if is_late or (needs_hooks(kind) and part is not NoneType):
                 self._hooks(part)
 
     def _alias_hooks(self, kind: Any) -> Hooks:
@@ -159,7 +160,7 @@ class Converter(Cbor2Converter):
         return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
 
     def _named_tuple_hooks(self, kind: Any) -> Hooks:
-        items = GenericAlias(tuple, tuple(field_hints(kind).values()))
+        items = GenericAlias(tuple, tuple(map(field_hints(kind).get, kind._fields)))
         hooks = cache(lambda: self._hooks(items))  # it may refer to itself
         return Hooks(lambda value: hooks().plain(value), lambda plain: kind(*hooks().typed(plain)))
 
@@ -200,12 +201,19 @@ def _is_alias(kind: Any) -> bool:
     return meaning_of(kind) is not kind
 
 
-def _has_postponed_items(kind: Any) -> bool:
-    """Return whether this is a `NamedTuple` with texts as annotations, which cattrs cannot read."""
+def _has_hidden_items(kind: Any) -> bool:
+    """Return True for a `NamedTuple` whose annotations cattrs misses: texts, or inherited ones."""
     if not (isinstance(kind, type) and issubclass(kind, tuple) and hasattr(kind, "_fields")):
         return False
     is_postponed = ForwardRef in map(type, getattr(kind, "__annotations__", {}).values())
-    return is_postponed and bool(field_hints(kind))
+    is_inherited = "_fields" not in vars(kind)
+    return (is_postponed or is_inherited) and field_hints(kind).keys() >= set(kind._fields)
+
+
+def _lacks_arguments(kind: Any) -> bool:
+    """Return True for a generic record that is named without its type arguments."""
+    is_generic = isinstance(kind, type) and bool(getattr(kind, "__parameters__", ()))
+    return is_generic and bool(field_names(kind))
 
 
 def _choice(plain: Any, kind: Any) -> Any:

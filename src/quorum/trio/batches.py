@@ -102,7 +102,7 @@ class Call(Generic[R]):
         else:
             try:
                 outcome.value = Context().run(self._finish, outcome.unwrap())
-            except Exception as error:  # noqa: BLE001 - raised where the caller waits
+            except BaseException as error:  # noqa: BLE001 - raised where the caller waits
                 outcome = Error(error)
             self._batches.meter.record(seconds, outcome.error if type(outcome) is Error else None)
             self._reply(outcome)

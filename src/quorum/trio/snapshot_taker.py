@@ -221,7 +221,7 @@ class SnapshotTaker:
             ) from error
 
     async def _fail(self, mark: SnapshotMark, error: SnapshotFailed) -> None:
-        """Report a failure; after a pause, or on request, the core may order the next snapshot."""
+        """Report a failure; after a pause, or on request, the core orders the next snapshot."""
         self._counters.snapshots_not_saved += 1
         pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
         log_event(
@@ -237,6 +237,7 @@ class SnapshotTaker:
         with trio.move_on_after(pause):
             await self._requested.wait()
         self.schedule.ended(is_saved=False)
+        self._inbox.put(SnapshotRequested())  # or the core would wait for another entry
         self._inbox.put(NotCompacted(mark))
 
 

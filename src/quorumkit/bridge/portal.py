@@ -181,7 +181,7 @@ class Portal:
                 continue
             try:
                 start(reply)
-            except Exception as error:  # noqa: BLE001 - raised where the caller waits
+            except BaseException as error:  # noqa: BLE001 - raised where the caller waits
                 reply(Error(error))
 
 

@@ -19,7 +19,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
-from quorum import MachineTooOld, command, register_type
+from quorum import ConfigError, MachineTooOld, command, register_type
 from quorum.objects.columns import LEVELS_MAX, Columns, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
@@ -341,6 +341,12 @@ class Edge(NamedTuple):
     start: Point
 
 
+class Road(Edge):
+    """Inherits its annotations."""
+
+    __slots__ = ()
+
+
 class Route(frozenset[int]):
     """A custom type that is stored as a list."""
 
@@ -368,6 +374,13 @@ class Worker:
     name: str
 
 
+@dataclasses.dataclass(frozen=True)
+class Crate(Generic[T]):
+    """Needs a type argument."""
+
+    item: T
+
+
 def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
     """Return a machine with a dict of these keys, and an empty one that has a further field."""
     fields: list[Any] = [("by_key", GenericAlias(dict, (key, int)))]
@@ -385,6 +398,7 @@ def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
     [
         (tuple[str, ...], ("a", "b")),
         (Edge, Edge(Point(1))),
+        (Road, Road(Point(1))),
         (Route, Route({1})),
         (Origin, Point(1)),
         (Limits, Limits()),
@@ -400,6 +414,13 @@ def test_what_columns_hold_survives_an_upgrade(kind, key):
 
     assert {key: 1} == new.state.by_key == old.state.by_key
     assert old.state_digest() == new.state_digest()
+
+
+@pytest.mark.parametrize("kind", [Crate[Crate], Crate | None])
+def test_a_generic_class_without_its_arguments_is_refused_at_the_start(kind):
+    """Otherwise a snapshot would fail, or only the upgrade that reads it as rows."""
+    with pytest.raises(ConfigError, match="not a supported type"):
+        two_releases(kind, [])
 
 
 def test_keys_that_would_become_one_in_an_upgrade_are_refused():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import sys
 import threading
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -397,6 +398,15 @@ def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
         with replica("b"):
             notes.do(Notes.add, 2)
             assert notes.read(Notes.all) == [2]
+
+
+@pytest.mark.parametrize("method", ["read", "peek"])
+def test_a_query_that_exits_reaches_only_its_own_thread(method):
+    """It runs in the trio thread, which all replicas of the process share."""
+    with blocking.open_replica("a", Notes(), **parts()[1]) as notes, blocking.fail_after(30):
+        with pytest.raises(SystemExit):
+            getattr(notes, method)(lambda _: sys.exit())
+        assert notes.do(Notes.add, 1) == 1
 
 
 def test_the_calls_of_a_database_get_different_random_numbers():

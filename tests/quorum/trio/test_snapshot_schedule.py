@@ -115,13 +115,14 @@ async def test_no_snapshot_is_taken_while_a_state_is_loaded(autojump_clock):
 
 
 async def test_a_snapshot_that_fails_keeps_its_pause(autojump_clock):
-    """Afterwards the schedule continues."""
+    """Then it is repeated, also without a further entry, and the schedule continues."""
     async with running() as (apply, (machine,)):
         machine.fails = True
         assert [1] == await apply(1.1)
         machine.fails = False
         assert [1] == await apply(1.1, rest=1)
         await trio.sleep(10)
+        assert 2 == len(machine.taken)
         assert [2] == await apply(0)
         assert [3] == await apply(1.1)
 

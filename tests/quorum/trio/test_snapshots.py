@@ -264,8 +264,6 @@ async def test_a_full_disk_in_the_middle_of_a_snapshot_stops_nothing(autojump_cl
         assert "no space is left" in caplog.text
         full = False
         await trio.sleep(11)
-        await server.propose(b"z")
-        await trio.sleep(1)
         assert server.statistics().last_index == server.statistics().snapshot_index
         assert 0 == sum(".new" in name for name in disk.names(Path("/j")))
 
