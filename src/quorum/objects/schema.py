@@ -75,7 +75,7 @@ class Node(NamedTuple):
     values: Sequence[bytes] = ()
     """The members of an enum or a `Literal`, in CBOR."""
     names: Sequence[str] = ()
-    """The names of an enum's members. They show if `auto()` has given them other values."""
+    """The names of an enum's members or a `NamedTuple`'s items. They show if one has moved."""
 
 
 @attrs.frozen(eq=False)
@@ -228,7 +228,8 @@ class _Builder:
         if issubclass(origin, tuple):
             items = arguments or tuple(get_type_hints(origin).values())  # of a NamedTuple
             if items and Ellipsis not in items:
-                return Node("tuple", [self.type(each) for each in items])
+                names = getattr(origin, "_fields", ())
+                return Node("tuple", [self.type(each) for each in items], names=names)
         if issubclass(origin, Collection) and not issubclass(origin, str | bytes | bytearray):
             return Node("list", [self.type(arguments[0] if arguments else Any)])
         return Node(origin.__name__)

@@ -178,6 +178,9 @@ class Translator:
         pairs = zip(ours.names, ours.values, strict=False)
         if any(values.get(name, value) != value for name, value in pairs):
             yield Difference(place, "value")
+        items = zip(ours.names, theirs.names, strict=False) if ours.kind == "tuple" else ()
+        if any(name != other and name in theirs.names for name, other in items):
+            yield Difference(place, "type")
         shared = [name for name in ours.fields if name in theirs.fields]
         if shared != [name for name in theirs.fields if name in ours.fields]:
             yield Difference(place, "order")

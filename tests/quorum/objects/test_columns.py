@@ -416,11 +416,33 @@ def test_what_columns_hold_survives_an_upgrade(kind, key):
     assert old.state_digest() == new.state_digest()
 
 
-@pytest.mark.parametrize("kind", [Crate[Crate], Crate | None])
+@pytest.mark.parametrize("kind", [Crate[Crate], Crate | None])  # type: ignore[type-arg]
 def test_a_generic_class_without_its_arguments_is_refused_at_the_start(kind):
     """Otherwise a snapshot would fail, or only the upgrade that reads it as rows."""
     with pytest.raises(ConfigError, match="not a supported type"):
         two_releases(kind, [])
+
+
+def test_a_named_tuple_whose_items_have_changed_places_is_refused():
+    """They are stored by position, so their values would be swapped. They may be renamed."""
+
+    class Place(NamedTuple):
+        x: int
+        y: int
+
+    class Renamed(NamedTuple):
+        x: int
+        height: int
+
+    class Swapped(NamedTuple):
+        y: int
+        x: int
+
+    snapshot = two_releases(Place, [Place(1, 2)])[0].snapshot()
+
+    two_releases(Renamed, [])[1].restore(snapshot)
+    with pytest.raises(MachineTooOld, match="another type"):
+        two_releases(Swapped, [])[1].restore(snapshot)
 
 
 def test_keys_that_would_become_one_in_an_upgrade_are_refused():
