@@ -170,7 +170,7 @@ class Calls(Replicated[Any]):
         finally:
             if not isinstance(writer.fault, MachineFailed):
                 writer.fault = None  # nothing depends on a rehearsal, so a full disk stops nothing
-            writer.run("PRAGMA legacy_alter_table = OFF")
+            writer.reset_pragmas()
             writer.roll_back()
 
     def _migrate_within(self, version: int, steps_max: float) -> None:

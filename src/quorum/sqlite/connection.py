@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NoReturn, TypeAlias
 from weakref import WeakSet
 
 from quorum.errors import ConfigError
@@ -42,7 +42,7 @@ _FILE_PRAGMAS: Final = frozenset(
 
 _SETTERS: Final = (
     *("create_function", "create_aggregate", "create_window_function", "create_collation"),
-    *("set_authorizer", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
+    *("set_trace_callback", "setlimit", "setconfig"),
     *("enable_load_extension", "load_extension", "deserialize", "interrupt", "close"),
 )
 _OUTLIVES: Final = "would outlive this call: make settings in `prepare_connection`"
@@ -56,7 +56,7 @@ def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> None:
             return sqlite3.SQLITE_IGNORE
         return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_ATTACH else sqlite3.SQLITE_OK
 
-    db.set_authorizer(authorize)
+    sqlite3.Connection.set_authorizer(db, authorize)
     try:
         prepare(db)
     except sqlite3.DatabaseError as error:
@@ -66,7 +66,7 @@ def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> None:
             "`prepare_connection` attaches a database, which would not be replicated: move its "
             "tables into this one"
         ) from error
-    db.set_authorizer(None)
+    sqlite3.Connection.set_authorizer(db, None)
 
 
 def watched(method: Callable[..., Any]) -> Any:
@@ -119,8 +119,8 @@ class Connection(sqlite3.Connection, ABC):
             on_error.pop_all()
         self._factories = self.row_factory, self.text_factory
         self.row_factory, self.text_factory = None, str
-        self.set_progress_handler(self._must_stop, PROGRESS_STEPS)
-        self.set_authorizer(self._authorize)
+        super().set_progress_handler(self._must_stop, PROGRESS_STEPS)
+        super().set_authorizer(self._authorize)
         self._is_trusted = False
 
     def _set_up(self, prepare: Prepare) -> None:
@@ -148,6 +148,14 @@ class Connection(sqlite3.Connection, ABC):
         """See `Cursor.executescript`."""
         return self.cursor().executescript(script)
 
+    def set_authorizer(self, *_args: Any, **_kwargs: Any) -> NoReturn:
+        """Refuse a callback of which a connection has only one, because ours would replace it."""
+        raise sqlite3.NotSupportedError(
+            "a Database needs the authorizer and the progress handler itself: set neither"
+        )
+
+    set_progress_handler = set_authorizer
+
     def _refuse_mode(self, _: object) -> None:
         raise sqlite3.NotSupportedError("the mode cannot be set: each call is one transaction")
 
@@ -159,10 +167,11 @@ class Connection(sqlite3.Connection, ABC):
     def run(self, sql: str, *parameters: Any) -> list[Any]:
         """Run a statement of our own, and return its rows."""
         was_trusted, self._is_trusted = self._is_trusted, True
+        text_factory, self.text_factory = self.text_factory, str
         try:  # the comment keeps a command from finding this statement in the cache, authorized
             return self._own.execute(f"{sql} -- trusted", parameters).fetchall()
         finally:
-            self._is_trusted = was_trusted
+            self._is_trusted, self.text_factory = was_trusted, text_factory
 
     def dispose(self) -> None:
         """Close the connection, and roll back what is not committed."""

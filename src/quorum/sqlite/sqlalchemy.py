@@ -27,6 +27,7 @@ from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
     from sqlalchemy import (
+        CheckConstraint,
         Connection,
         Engine,
         MetaData,
@@ -253,6 +254,22 @@ def _check_rebuild(new: Table, connection: Connection, **_kw: object) -> None:
                 raise sqlite3.NotSupportedError(
                     f"Alembic would rebuild the index {index.name} without {lost}: drop it before "
                     f"`batch_alter_table`, and create it again afterwards"
+                )
+        _check_conditions(old, new)
+
+
+def _check_conditions(old: Table, new: Table) -> None:
+    """Refuse a condition that quotes a column which is gone. SQLite would take it for a string."""
+    gone = {it.name.lower() for it in old.columns} - {it.name.lower() for it in new.columns}
+    checks = [it for it in new.constraints if isinstance(it, CheckConstraint)]
+    conditions: list[tuple[object, object]] = [(it.name, it.sqltext) for it in checks]
+    conditions += [(it.name, it.dialect_options["sqlite"]["where"]) for it in old.indexes]
+    for name, condition in conditions:
+        for column in sorted(gone):
+            if f'"{column}"' in without_texts(str(condition)).lower():
+                raise sqlite3.NotSupportedError(
+                    f"the condition of {name!r} uses the column {column}, which {old.name} would "
+                    f"no longer have: drop that constraint or index first"
                 )
 
 

@@ -48,6 +48,9 @@ from quorum.sqlite.rules import (
 
 _ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
 
+_LENGTH_MAX: Final = 2**31 - 1
+"""Bytes of a value or a row. SQLite lowers this to the most that its build allows."""
+
 _FINAL_ONLY_ALONE: Final = frozenset(
     {sqlite3.SQLITE_ABORT_ROLLBACK, sqlite3.SQLITE_CORRUPT_VTAB, sqlite3.SQLITE_FULL}
 )
@@ -132,6 +135,9 @@ class Writer(Connection):
             self.run("PRAGMA auto_vacuum = FULL")  # so no file, and no copy, has free pages
         self.run("PRAGMA secure_delete = FAST")
         super()._set_up(prepare)
+        # The application's limit holds only in its calls: our rows have the results of many.
+        self._length_max = self._limit_length(_LENGTH_MAX)
+        ((self._legacy_alter_table,),) = self.run("PRAGMA legacy_alter_table")
         self._functions.register(self)
 
     # For the application.
@@ -147,6 +153,11 @@ class Writer(Connection):
         raise sqlite3.NotSupportedError("a command must use SQL: do this in a query")
 
     backup = serialize = blobopen
+
+    @property
+    def total_changes(self) -> NoReturn:
+        """Refuse a count that begins anew with each restart."""
+        raise sqlite3.NotSupportedError("total_changes differs by server: use a cursor's rowcount")
 
     # For the state machine.
 
@@ -192,7 +203,7 @@ class Writer(Connection):
         finally:
             self._in_migration = False
             problem = self.end_command(keep=True)
-            self.run("PRAGMA legacy_alter_table = OFF")
+            self.reset_pragmas()
             sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
         if problem := problem or dependents.problem(self._removed):
             raise sqlite3.NotSupportedError(problem)
@@ -200,6 +211,10 @@ class Writer(Connection):
         if self.run("SELECT 1 FROM temp.sqlite_schema"):
             raise sqlite3.NotSupportedError("a migration must drop its temporary tables")
         check_foreign_keys(self.run("SELECT * FROM pragma_foreign_key_check LIMIT 1"))
+
+    def reset_pragmas(self) -> None:
+        """Undo what a migration has set, so that this connection is like a new one."""
+        self.run(f"PRAGMA legacy_alter_table = {self._legacy_alter_table}")
 
     def stopped_at_limit(self, error: Exception) -> bool:
         """Return whether this error only tells that the command has taken too many steps."""
@@ -223,11 +238,14 @@ class Writer(Connection):
         self._steps_max, self._is_alone, self.problem = steps_max, alone, ""
         self._is_over_limit = self.must_be_alone = False
         self._running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
+        self._dropped.clear()
         self.run("SAVEPOINT quorum_command")
+        self._limit_length(self._length_max)
         self._begin_call()
 
     def _end(self) -> str:
         self._end_call()
+        self._limit_length(_LENGTH_MAX)
         self._running = None
         if self.fault is not None:
             raise self.fault
@@ -241,6 +259,10 @@ class Writer(Connection):
             asked = self._functions.asked_for_now
             return self.problem or schema_problem([sql or "" for (sql,) in definitions], asked)
         return self.problem
+
+    def _limit_length(self, size: int) -> int:
+        """Set the limit for the bytes of a value or a row, and return the earlier one."""
+        return sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_LENGTH, size)
 
     def _check_rowids(self) -> None:
         ((version,),) = self.run("PRAGMA schema_version")

@@ -11,7 +11,8 @@ import cbor2
 import pytest
 import trio
 
-from quorum import ConfigError, Failed, command, encode, migration
+from quorum import CommandFailed, ConfigError, Failed, command, encode, migration
+from quorum.machine.state_machine import switch_version
 from quorum.sqlite import calls, connection, import_file, writer
 from quorum.testing import open_cluster
 from tests.quorum.sqlite.shop import ADD, ENDLESS, Shop, apply, names, run, select, start
@@ -173,13 +174,16 @@ def test_one_method_prepares_the_connections_of_commands_queries_and_copies(tmp_
     machine.close()
 
 
-def preparing(script: str) -> Any:
-    """Return a shop that runs a script on each connection."""
+def preparing(step: Any) -> Any:
+    """Return a shop that runs a script or a function on each connection."""
 
     class Prepared(Shop):
         @classmethod
         def prepare_connection(cls, db: sqlite3.Connection) -> None:
-            db.executescript(script)
+            if callable(step):
+                step(db)
+            else:
+                db.executescript(step)
 
     return Prepared
 
@@ -204,6 +208,47 @@ def test_a_limit_of_pages_stops_no_server():
     machine = start(kind=preparing("PRAGMA max_page_count = 20"))
     apply(machine, 1, run("INSERT INTO codes VALUES (zeroblob(200000))"))
     assert [[1]] == select(machine, "SELECT count(*) FROM codes")
+
+
+async def test_a_limit_of_length_holds_for_commands_and_stops_no_server(autojump_clock):
+    """The row of a session is longer, because it has whole results."""
+    kind = preparing(lambda db: db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 10_000))
+    async with open_cluster(kind) as cluster:
+        shop = cluster.replicas["n1"]
+        assert [[bytes(6000)] * 2] == await shop.do(
+            Shop.run, ["SELECT zeroblob(6e3), zeroblob(6e3)"]
+        )
+        with pytest.raises(CommandFailed, match="too big"):
+            await shop.do(Shop.add, "a" * 10_001)
+
+
+def test_a_factory_for_texts_is_only_for_the_application():
+    """Our own statements, some of which run during a call, still get strings."""
+    machine = start(kind=preparing(USES["factory"]))
+    (result,) = apply(machine, 1, run("SELECT 'a'"))
+    assert [[b"a"]] == cbor2.loads(result)
+
+
+@pytest.mark.parametrize("how", ["authorizer", "progress"])
+def test_a_callback_that_would_be_replaced_is_refused(tmp_path, how):
+    """An application must not rely on it."""
+    with pytest.raises(sqlite3.NotSupportedError, match="set neither"):
+        start(tmp_path, preparing(USES[how]))
+
+
+def test_a_rehearsal_keeps_the_pragmas_of_the_application():
+    """Else the leader would migrate in another way than its followers."""
+
+    class Renaming(preparing("PRAGMA legacy_alter_table = ON")):  # type: ignore[misc]
+        @migration(2)
+        def rename(self) -> None:
+            self.db.execute("ALTER TABLE items RENAME TO goods")
+
+    machine, view = start(kind=Renaming), "CREATE VIEW v AS SELECT * FROM items"
+    apply(machine, 1, run(view))
+    machine.rehearsal(2)()
+    switch_version(machine, 1, 2, 2)
+    assert [[view]] == select(machine, "SELECT sql FROM sqlite_schema WHERE name = 'v'")
 
 
 def test_no_database_can_be_attached_beforehand(tmp_path):

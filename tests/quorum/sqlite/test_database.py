@@ -19,7 +19,7 @@ from quorum.objects.commands import command_of
 from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite import Database
 from quorum.testing import SimulationFailed, check_upgrade, open_cluster, simulate
-from tests.quorum.sqlite.shop import ADD, Shop, ShopWithPrices, apply, closed, names, run, start
+from tests.quorum.sqlite.shop import ADD, Shop, ShopWithPrices, apply, closed, names, run, select, start
 
 
 @pytest.mark.parametrize(
@@ -48,6 +48,8 @@ def test_a_failed_command_is_undone_and_the_others_of_its_run_are_kept(statement
         "SELECT datetime(0, 'unixepoch', 'local' || 'time')",
         "CREATE INDEX i ON items (date(name)); INSERT INTO items (name) VALUES ('now')",
         "CREATE TABLE t (a, b AS (julianday('now'))); INSERT INTO t VALUES (1)",
+        "CREATE TABLE t (a, b AS (coalesce(NULL, date(a)))); INSERT INTO t VALUES ('now')",
+        "CREATE TABLE t (a, b AS (')' || [date] /**/ (a))); INSERT INTO t VALUES ('now')",
         "CREATE TABLE t (a REFERENCES items ON DELETE CASCADE); DROP TABLE items",
         "PRAGMA foreign_keys = OFF",
         "SELECT total_changes()",
@@ -74,6 +76,15 @@ def test_what_could_differ_between_servers_is_refused(statement):
     (result,) = apply(machine, 2, run(ADD("b"), *statement.split("; ")))
     assert result.reason.startswith("NotSupportedError: ")
     assert ["a"] == names(machine)
+
+
+def test_a_default_may_read_the_clock_beside_a_generated_column_and_an_index():
+    """Only their expressions must not. The name of the table is no function."""
+    table = "CREATE TABLE date (b AS (abs(1)) CHECK (date(a) NOTNULL), a DEFAULT (date('now')))"
+    statements = (table, "CREATE INDEX i ON date (a)", "INSERT INTO date DEFAULT VALUES")
+    machine = start()
+    apply(machine, 1, run(*statements))
+    assert [[1, "1970-01-01"]] == select(machine, "SELECT * FROM date")
 
 
 def test_the_rest_of_sql_works():

@@ -91,6 +91,7 @@ def test_statements_are_planned_by_the_statistics_in_the_file(change):
         [f"UPDATE t SET id = {LAST}", NEXT],
         [f"UPDATE sqlite_sequence SET seq = {LAST}"],
         [f"UPDATE sqlite_sequence SET seq = {LAST}", NEXT],
+        ["UPDATE sqlite_sequence SET seq = 1e19"],
         [f"INSERT INTO t VALUES ({LAST}), (5)"],
         [f"INSERT INTO t VALUES ({LAST - 1}), (NULL), (NULL)"],
         ["CREATE TABLE new (a)", f"INSERT INTO new (rowid) VALUES ({LAST}), (1)"],
@@ -103,6 +104,31 @@ def test_no_command_reaches_the_last_row_id(statements, catch):
     _, refused, later = outcomes(first, run(*statements, catch=catch), last)
     assert f"row ID {LAST} is reserved" in refused.reason
     assert not isinstance(later, Failed)
+
+
+def test_no_command_sees_the_changes_of_its_connection():
+    """That count begins anew with each restart."""
+
+    class Counting(Shop):
+        @command
+        def count(self) -> int:
+            return self.db.total_changes
+
+    (result,) = apply(start(kind=Counting), 1, encode(Counting.count))
+    assert "total_changes differs by server" in result.reason
+
+
+def test_a_foreign_cursor_is_not_taken_for_the_last_statement_of_an_earlier_command():
+    """A server that has restarted in between does not know that statement."""
+
+    class Foreign(Shop):
+        @command
+        def clear(self) -> None:
+            sqlite3.Cursor(self.db).execute("DELETE FROM items")
+
+    machine = start(kind=Foreign)
+    apply(machine, 1, run(ADD("a"), "DROP TABLE codes"), encode(Foreign.clear))
+    assert [] == names(machine)
 
 
 def test_a_table_is_checked_although_an_undone_one_had_its_version_of_the_schema():

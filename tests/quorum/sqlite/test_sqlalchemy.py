@@ -287,6 +287,28 @@ def test_a_rebuild_that_would_lose_a_clause_is_refused(column, index, lost):
     assert lost in result.reason
 
 
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ['CREATE TABLE t (a INTEGER, "Old" INTEGER, CHECK ("Old" > 0))'],
+        ['CREATE TABLE t (a INTEGER, "Old" INTEGER)', 'CREATE UNIQUE INDEX i ON t (a) WHERE "Old"'],
+    ],
+)
+def test_a_rebuild_turns_no_column_of_a_condition_into_a_string(statements):
+    """The condition would then hold for all rows, or for none."""
+
+    class Renaming(Shop):
+        @command
+        def rename(self) -> None:
+            with open_connection(self.db) as connection:
+                operations = Operations(MigrationContext.configure(connection))
+                with operations.batch_alter_table("t") as batch:
+                    batch.alter_column("Old", new_column_name="new")
+
+    _, result = apply(start(kind=Renaming), 1, run(*statements), encode(Renaming.rename))
+    assert "uses the column old" in result.reason
+
+
 INDEXES = "SELECT name FROM sqlite_schema WHERE name LIKE 'ix%' ORDER BY rowid"
 
 
