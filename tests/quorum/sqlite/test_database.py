@@ -19,7 +19,17 @@ from quorum.objects.commands import command_of
 from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite import Database
 from quorum.testing import SimulationFailed, check_upgrade, open_cluster, simulate
-from tests.quorum.sqlite.shop import ADD, Shop, ShopWithPrices, apply, closed, names, run, select, start
+from tests.quorum.sqlite.shop import (
+    ADD,
+    Shop,
+    ShopWithPrices,
+    apply,
+    closed,
+    names,
+    run,
+    select,
+    start,
+)
 
 
 @pytest.mark.parametrize(
@@ -187,8 +197,9 @@ def test_a_restart_keeps_the_version_and_the_recorded_schema_of_the_commands(tmp
 
 
 @pytest.mark.parametrize("catch", [False, True])
-def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, catch):
+def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, monkeypatch, catch):
     """The machine raises, so its server stops. Nothing of the command is committed."""
+    monkeypatch.setattr("quorum.sqlite.connection._FILE_PRAGMAS", ())  # so the limit below holds
 
     class Small(Shop):
         @classmethod
