@@ -37,7 +37,7 @@ from quorum.batteries.lock import (
 )
 from quorum.log import log_event
 from quorumkit.bridge.callers import Facade
-from quorumkit.bridge.from_asyncio import AsyncOpening
+from quorumkit.bridge.from_asyncio import AsyncOpening, outlast
 from quorumkit.bridge.from_threads import is_blocking
 from quorumkit.bridge.opening import Opening
 from quorumkit.nursery import background_tasks
@@ -78,7 +78,7 @@ def lead(
     """
     turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
     if not is_blocking(lock):
-        return _lead(turn, job)
+        return _lead(turn, _in_task(job) if isinstance(lock, Facade) else job)
     while True:
         with _logging_errors(), turn() as token:
             _call(job, token)
@@ -130,10 +130,9 @@ def leading(
         manager = leading(lock.inner, _in_thread(job), name=name, holder=holder, lease=lease)
         return Opening(lambda _: lock.callers.enter(manager))
     turn = partial(hold, lock, name=name, holder=holder, lease=lease)
-    run = partial(_keep_leading, turn, job)
     if isinstance(lock, Facade):
-        return AsyncOpening(lambda _: _asyncio_task(run))
-    return _trio_task(run)
+        return AsyncOpening(lambda _: _asyncio_task(partial(_keep_leading, turn, _in_task(job))))
+    return _trio_task(partial(_keep_leading, turn, job))
 
 
 async def _lead(turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob) -> None:
@@ -149,11 +148,7 @@ async def _keep_leading(
     turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob
 ) -> None:
     async def run_and_stay(token: Token) -> None:
-        try:
-            await job(token)
-        except asyncio.CancelledError as error:
-            await _sleep(0)  # raises if this task is the one that was cancelled
-            raise RuntimeError("the job has awaited something that was cancelled") from error
+        await job(token)
         await _sleep(inf)
 
     while True:
@@ -193,6 +188,26 @@ def _call(job: ThreadJob, token: Token) -> None:
         raise TypeError("the job is async, and did not run: take its lock from `quorum.aio`")
 
 
+def _in_task(job: AsyncJob) -> AsyncJob:
+    """Give an asyncio job a task of its own, so that its cancellations do not end the election.
+
+    Before Python 3.13, a `TaskGroup` whose task fails leaves its parent marked as cancelled.
+    """
+
+    async def run(token: Token) -> None:
+        token.check()  # another task may have blocked the loop meanwhile
+        await job(token)
+
+    async def run_and_wait(token: Token) -> None:
+        try:
+            await asyncio.create_task(run(token))
+        except asyncio.CancelledError as error:
+            await _sleep(0)  # raises if this task is the one that was cancelled
+            raise RuntimeError("the job has awaited something that was cancelled") from error
+
+    return run_and_wait
+
+
 def _in_thread(job: ThreadJob) -> AsyncJob:
     """Wrap a job for trio. A cancellation ends the token, and waits for the thread."""
 
@@ -204,9 +219,7 @@ def _in_thread(job: ThreadJob) -> AsyncJob:
             raise
         except Exception:
             raise
-        except (
-            BaseException
-        ) as error:  # such as `sys.exit`: it would end all servers of the process
+        except BaseException as error:  # `sys.exit` would end all servers of the process
             raise RuntimeError(f"the job's thread has ended with {error!r}") from error
 
     return lambda token: trio.to_thread.run_sync(run, token, limiter=trio.CapacityLimiter(1))
@@ -226,4 +239,7 @@ async def _asyncio_task(run: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIt
         yield
     finally:
         task.cancel()
-        await asyncio.wait([task])
+        try:
+            await asyncio.wait([task])
+        finally:  # the job needs its server until it has ended, to renew and release the lock
+            await outlast(task)

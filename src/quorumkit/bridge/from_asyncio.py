@@ -84,7 +84,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         try:
             await asyncio.wait([result])
         finally:
-            await _outlast(result)
+            await outlast(result)
         return self._unwrap(result.result())
 
     def _deliver(self) -> None:
@@ -159,8 +159,6 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
                 raise
         if self._task.problem is not None and isinstance(error, Exception):
             raise self._task.problem from error
-        if error is None and self._body.cancelling() > self._cancelled_before:
-            raise asyncio.CancelledError
         return error is None
 
     def _cancel_when_over(self, lease: Leased) -> None:
@@ -212,7 +210,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
             holder.cancel()
-            await _outlast(holder)
+            await outlast(holder)
             raise
         if not opened.done():
             holder.result()
@@ -229,12 +227,12 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         try:
             await asyncio.wait([self._holder])
         finally:  # as the end of a block does, so that its files and ports are free
-            await _outlast(self._holder)
+            await outlast(self._holder)
         if is_first:
             self._holder.result()
 
 
-async def _outlast(future: asyncio.Future[Any]) -> None:
+async def outlast(future: asyncio.Future[Any]) -> None:
     """Wait until a future is done, even if this task is cancelled."""
     while not future.done():
         with suppress(asyncio.CancelledError):

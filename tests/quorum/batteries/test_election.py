@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking, open_replica
-from quorum.batteries import Lock, Queue, election, lead, leading, wait_item
+from quorum.batteries import Lock, Queue, election, hold, lead, leading, wait_item
 from quorum.testing import open_cluster
 
 in_both_loops = pytest.mark.parametrize(
@@ -138,6 +138,69 @@ def test_an_asyncio_job_that_awaits_a_cancelled_task_has_failed(caplog, short_pa
 
     asyncio.run(main())
     assert RuntimeError in failures(caplog)
+
+
+async def fail_in_a_task_group():
+    """Before Python 3.13, this leaves the calling task marked as cancelled."""
+
+    async def fail():
+        raise KeyError
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fail())
+
+
+@pytest.mark.parametrize("is_handled", [False, True])
+def test_a_failed_task_group_does_not_end_the_election(is_handled, short_pause):
+    """The job runs again after its failure, or after it has lost the lock."""
+
+    async def main():
+        runs = asyncio.Queue()
+
+        async def job(token):
+            runs.put_nowait(token)
+            with suppress(*[ExceptionGroup] * is_handled):
+                await fail_in_a_task_group()
+            token.end()
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job, lease=3):
+            assert await runs.get() < await asyncio.wait_for(runs.get(), 60)
+
+    asyncio.run(main())
+
+
+def test_a_block_that_has_handled_a_failed_task_group_ends_normally():
+    """Neither the lock nor the server takes it for a cancellation."""
+
+    async def main():
+        async with aio.open_replica("ann", Lock(), **alone()) as lock, hold(lock):
+            with suppress(ExceptionGroup):
+                await fail_in_a_task_group()
+
+    asyncio.run(main())
+
+
+def test_the_end_of_leading_waits_for_the_job_although_it_is_cancelled():
+    """A timeout may end just then, and anyio cancels again and again."""
+
+    async def main():
+        is_running, block = asyncio.Event(), asyncio.current_task()
+
+        async def job(_token):
+            is_running.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                block.cancel()
+                await asyncio.sleep(0.05)
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            with pytest.raises(asyncio.CancelledError):
+                async with leading(lock, job):
+                    await is_running.wait()
+            assert await lock.read(Lock.is_free)
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize(
