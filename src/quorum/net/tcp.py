@@ -71,7 +71,7 @@ or the name service starts. A peer that is reached, but does not answer, delays 
 CHECK_PAUSE = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
-_NO_ADDRESS = "its address is not known; give `addresses=` to TcpLinks, or to Members"
+_NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
 
 
 class TcpLinks:

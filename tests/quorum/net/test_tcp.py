@@ -162,7 +162,7 @@ async def test_an_unknown_address_is_logged_once(nursery, caplog):
     ann, _ = await open_links(nursery, "ann")
     for _ in range(2):
         ann.send([Send("bob", TimeoutNow(1))])
-    assert 1 == caplog.text.count("ann cannot reach bob: its address is not known; give `addr")
+    assert 1 == caplog.text.count("ann cannot reach bob: its address is not known yet")
 
 
 async def test_a_caller_with_our_own_name_is_refused(nursery, caplog):
