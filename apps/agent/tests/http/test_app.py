@@ -103,10 +103,24 @@ async def test_the_configuration_of_autopilot_can_be_changed(web):
     assert (await web.get(path)).json()["CleanupDeadServers"] is True
     for nonsense in (
         {"MaxTrailingLogs": -1},
-        {"LastContactThreshold": "1s"},
+        {"LastContactThreshold": "soon"},
         {"RedundancyZoneTag": "zone"},
     ):
         assert 400 == (await web.put(path, json=nonsense)).status_code
+
+
+async def test_the_thresholds_of_autopilot_are_ignored_with_a_warning(web, caplog):
+    """The other fields take effect. Terraform sends the defaults, which cause no warning."""
+    path, warning = "operator/autopilot/configuration", "MaxTrailingLogs are ignored"
+    usual = {"LastContactThreshold": "200ms", "MaxTrailingLogs": 250}
+    assert (await web.put(path, json=usual)).json() is True
+    assert warning not in caplog.text
+
+    changed = {"LastContactThreshold": "1s", "MaxTrailingLogs": 300, "MinQuorum": 3}
+    assert (await web.put(path, json=changed)).json() is True
+
+    assert warning in caplog.text
+    assert (usual | {"MinQuorum": 3}).items() <= (await web.get(path)).json().items()
 
 
 async def test_the_raft_configuration_has_the_servers(web):

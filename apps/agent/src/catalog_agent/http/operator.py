@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -41,6 +42,8 @@ MESH_KINDS: Final = (
 """Kinds of services of Consul's service mesh; `usage` counts them apart."""
 SERVERS: Final = "consul"
 """The service whose instances are the servers."""
+
+log = logging.getLogger("catalog")
 
 
 async def raft_configuration(call: Call) -> Response:
@@ -137,13 +140,14 @@ async def set_rules(call: Call) -> Response:
         if fields.text(name):
             raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
     contact, trailing = fields.duration("LastContactThreshold"), fields.number("MaxTrailingLogs", 0)
-    if (contact or CONTACT_SECONDS, trailing or TRAILING_LOGS) != (CONTACT_SECONDS, TRAILING_LOGS):
-        raise HttpError(
-            400,
-            "LastContactThreshold and MaxTrailingLogs cannot be set: the health of a server "
-            "follows from Raft's election_timeout; nothing was changed",
-        )
+    if trailing < 0:
+        raise HttpError(400, "MaxTrailingLogs must not be negative; nothing was changed")
     usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).config
+    if (contact or CONTACT_SECONDS, trailing or TRAILING_LOGS) != (CONTACT_SECONDS, TRAILING_LOGS):
+        log.warning(
+            "http: LastContactThreshold and MaxTrailingLogs are ignored, because the health of a "
+            "server follows from Raft's election_timeout"
+        )
     new = AutopilotConfig(
         interval=now.interval,
         remove_lost=fields.flag("CleanupDeadServers", usual.remove_lost),
