@@ -80,6 +80,20 @@ async def test_lists_show_names_and_no_secrets(run, tmp_path):
     assert 1 == (await run("acl", "delete-policy", "ops"))[0]
 
 
+async def test_an_empty_name_selects_no_role_policy_or_token(run, tmp_path):
+    """It comes from an unset variable in a script. To a query it means all, or one's own token."""
+    rules = tmp_path / "ops.json"
+    rules.write_text('{"operator": "read"}')
+    await run("acl", "set-policy", "ops", rules)
+    await run("acl", "set-role", "team", "--policy", "ops")
+    before = [await run("acl", kind, "--json") for kind in ("roles", "policies", "tokens")]
+
+    done = [await run("acl", verb, "") for verb in ("delete-role", "delete-policy", "update")]
+
+    assert before == [await run("acl", kind, "--json") for kind in ("roles", "policies", "tokens")]
+    assert [2, 2, 2] == [status for status, _, _ in done]
+
+
 async def test_an_agent_gets_a_token_of_its_own(run, agent):
     """The token serves callers that present none, and an empty text removes it."""
     assert 0 == (await run("acl", "agent-token", "default", "root"))[0]

@@ -65,6 +65,7 @@ COMMANDS = (
         ("services register web --meta nothing", "not KEY=VALUE"),
         ("services register web --ttl 5 --http http://x", "not allowed with"),
         ("maint --enable --disable", "not allowed with"),
+        ("maint --enable --service=", "it is empty"),
         ("watch", "which service?"),
         ("watch x --type nodes", "takes no name"),
         ("watch x --type weather", "Choose from"),

@@ -125,6 +125,8 @@ async def test_a_session_is_begun_listed_renewed_used_and_ended(run: Run, agent:
 
     assert 0 == (await run("kv", "put", "k", "v", "--acquire", first))[0]
     assert 1 == (await run("kv", "put", "k", "v", "--acquire", second))[0]
+    for flag in ("--acquire", "--release"):  # a script whose `session create` has failed
+        assert 2 == (await run("kv", "put", "k", "stolen", flag, ""))[0]
     assert 0 == (await run("session", "destroy", first))[0]
     assert 0 == (await run("kv", "put", "k", "v", "--acquire", second))[0]
     assert 0 == (await run("kv", "put", "k", "w", "--release", second))[0]

@@ -48,7 +48,7 @@ from catalog.features.acl.values import (
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
-from catalog_agent.cli.parameters import Input, Names, duration
+from catalog_agent.cli.parameters import Input, Name, Names, duration
 from catalog_agent.exit_status import Failure, sentence
 
 acl = App(
@@ -177,7 +177,7 @@ async def create(
 
 @acl.command
 async def update(
-    accessor: str, /, *, grants: Grants = NO_GRANTS, role: Names = (), via: Local = LOCAL
+    accessor: Name, /, *, grants: Grants = NO_GRANTS, role: Names = (), via: Local = LOCAL
 ) -> None:
     """Replace the policies, roles and identities of a token.
 
@@ -223,7 +223,7 @@ async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
 
 @acl.command
 async def set_policy(
-    name: str, file: Path, /, *, description: str = "", via: Local = LOCAL
+    name: Name, file: Path, /, *, description: str = "", via: Local = LOCAL
 ) -> None:
     """Create a policy, or replace the one with its name.
 
@@ -240,7 +240,7 @@ async def set_policy(
 
 
 @acl.command
-async def delete_policy(name: str, /, *, via: Local = LOCAL) -> None:
+async def delete_policy(name: Name, /, *, via: Local = LOCAL) -> None:
     """Delete a policy; its tokens stay, without it."""
     async with via.connect() as client:
         known = (await client.ask(Policies(name))).value
@@ -261,7 +261,7 @@ async def roles(*, via: Local = LOCAL) -> None:
 
 
 @acl.command
-async def set_role(name: str, /, *, grants: Grants = NO_GRANTS, via: Local = LOCAL) -> None:
+async def set_role(name: Name, /, *, grants: Grants = NO_GRANTS, via: Local = LOCAL) -> None:
     """Create a role, or replace the one with its name."""
     async with via.connect() as client:
         known = (await client.ask(Roles(name))).value
@@ -271,7 +271,7 @@ async def set_role(name: str, /, *, grants: Grants = NO_GRANTS, via: Local = LOC
 
 
 @acl.command
-async def delete_role(name: str, /, *, via: Local = LOCAL) -> None:
+async def delete_role(name: Name, /, *, via: Local = LOCAL) -> None:
     """Delete a role; its tokens stay, without it."""
     async with via.connect() as client:
         known = (await client.ask(Roles(name))).value

@@ -19,7 +19,7 @@ from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json
-from catalog_agent.cli.parameters import Index, Input, Stale, at_most_one, consistency
+from catalog_agent.cli.parameters import Index, Input, Name, Stale, at_most_one, consistency
 from catalog_agent.exit_status import USAGE, Failure
 
 IMPORT_KEYS_MAX = 64
@@ -94,8 +94,8 @@ async def put(
     base64: bool = False,
     flags: Index = 0,
     cas: Index | None = None,
-    acquire: str | None = None,
-    release: str | None = None,
+    acquire: Name | None = None,
+    release: Name | None = None,
     via: Anywhere = ANYWHERE,
 ) -> None:
     """Write a key.

@@ -93,6 +93,14 @@ def _directory(text: str) -> Path:
     return Path(text)
 
 
+def _not_empty(text: str) -> str:
+    if not text:
+        raise ValueError("it is empty; if it comes from a variable, set that")
+    return text
+
+
+Name: TypeAlias = Annotated[str, _one(_not_empty, "NAME")]
+"""A name or an ID where the empty text would select something else, such as all or none."""
 Directory: TypeAlias = Annotated[Path, _one(_directory, "PATH")]
 Count: TypeAlias = Annotated[int, _whole_number(1)]
 Index: TypeAlias = Annotated[int, _whole_number(0)]

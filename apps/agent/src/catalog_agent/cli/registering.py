@@ -14,7 +14,7 @@ from catalog.features.services.values import Service
 from catalog_agent.cli.config_file import load_services
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table
-from catalog_agent.cli.parameters import Address, Index, Names, Pairs, Seconds, at_most_one
+from catalog_agent.cli.parameters import Address, Index, Name, Names, Pairs, Seconds, at_most_one
 from catalog_agent.exit_status import USAGE, Failure, sentence
 
 services = App(name="services", help="List the services; register and remove those of the agent.")
@@ -116,7 +116,7 @@ async def maint(
     *,
     enable: bool = False,
     disable: bool = False,
-    service: str = "",
+    service: Name = "",
     reason: str = "",
     via: Local = LOCAL,
 ) -> None:
