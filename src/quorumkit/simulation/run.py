@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import traceback
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
@@ -69,6 +70,8 @@ class Run:
     """The tasks that are in a workload."""
     _is_ending: bool = field(default=False, init=False)
     _cancelled_as: str = field(default="unfinished", init=False)
+    _outer_error: BaseException | None = field(factory=sys.exception, init=False)
+    """The error that the caller of `simulate` is handling: it is the context of all others."""
 
     def draw_random(self) -> Random:
         """Return a new generator that the seed determines."""
@@ -124,7 +127,8 @@ class Run:
             await _started(work)
         except BaseException as errors:
             error = first_error(errors)
-            if (failed := _first_assertion(errors)) and failed is not error:
+            failed = _first_assertion(errors, ignored=self._outer_error)
+            if failed and failed is not error:
                 self.fail(
                     f"Workload: {describe(failed)}\n  then {type(error).__name__} ended the "
                     "workload; if you catch the assertion, wait and call only after its `except`",
@@ -154,7 +158,7 @@ class Run:
         await trio.testing.wait_all_tasks_blocked()
 
 
-def _first_assertion(error: BaseException) -> AssertionError | None:
+def _first_assertion(error: BaseException, ignored: BaseException | None) -> AssertionError | None:
     """Return an assertion among this error, the members of groups, and the errors they replaced."""
     found = [error]
     for each in found:
@@ -162,7 +166,9 @@ def _first_assertion(error: BaseException) -> AssertionError | None:
             return each
         members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
         found += [
-            one for one in (*members, each.__context__) if one is not None and one not in found
+            one
+            for one in (*members, each.__context__)
+            if one is not None and one not in (ignored, *found)
         ]
     return None
 

@@ -180,6 +180,20 @@ def test_an_expected_error_in_a_cleanup_hides_no_failed_assertion(simulate):
     assert "Workload: AssertionError in work" in failure_of(simulate, work)
 
 
+def test_an_assertion_that_the_caller_of_simulate_handles_fails_no_run(simulate):
+    """Python makes it the context of every error, as when a failed seed is tried again."""
+    calls = count()
+
+    async def work():
+        if next(calls) == 0:
+            await throw(EXPECTED[simulate.func]("a fault"))
+
+    try:
+        raise AssertionError("of an earlier run")  # noqa: TRY301
+    except AssertionError:
+        assert simulate(work)["interrupted"] > 0
+
+
 def test_a_crash_in_a_cleanup_hides_no_failed_assertion(simulate):
     """The cancellation replaces the assertion, also in a task of a nursery."""
     calls = count()
