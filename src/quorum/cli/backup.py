@@ -56,7 +56,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     restoring = commands.add_parser("restore", help="make a data directory from a backup")
     restoring.set_defaults(action=_restore)
     restoring.add_argument("file", type=Path)
-    restoring.add_argument("directory", type=Path, help="an empty data directory")
+    restoring.add_argument("directory", help="an empty data directory")
     restoring.add_argument("--name", required=True, help="the name of its server")
     restoring.add_argument("--cluster", required=True, help="the name of the cluster")
     restoring.add_argument("--address", help="host:port; by default the one in the backup")

@@ -70,12 +70,14 @@ async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] 
 
 def _settings(options: Namespace) -> dict[str, Any]:
     """Return the arguments of `serve`. With --listen, and members from nowhere, it is alone."""
-    names = "name", "cluster", "directory", "members", "listen", "file"
+    names = "name", "cluster", "directory", "listen", "file"
     given = {name: getattr(options, name) for name in names}
     tls: dict[str, Any] = dict(zip(("certificate", "key", "authority"), options.tls, strict=False))
     if options.tls_clients:
         tls["clients"] = options.tls_clients
-    if options.listen and not (options.members or options.file or f"{PREFIX}MEMBERS" in os.environ):
+    if options.members:  # an empty text, as from an unset variable, must found no cluster
+        given["members"] = ",".join(options.members)
+    elif options.listen and not (options.file or f"{PREFIX}MEMBERS" in os.environ):
         given["members"] = {options.name or os.getenv(f"{PREFIX}NAME", ONLY_NAME): options.listen}
     return given | {"tls": tls or None}
 
@@ -87,7 +89,12 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--data-dir", dest="directory", help="this server's own directory")
     add("--name", help="by default the member whose address is --listen")
     add("--listen", metavar="HOST:PORT", help="for servers and clients; by default as in --members")
-    add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")
+    add(
+        "--members",
+        action="append",
+        metavar="NAME=HOST:PORT,...",
+        help="the first members; never change the names",
+    )
     add("--cluster", help="the cluster's name; by default that of the class, in lower case")
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--tls", nargs=3, default=(), metavar=("CERT", "KEY", "CA"), help="PEM files")

@@ -230,13 +230,9 @@ def check_usable(machine: object) -> None:
             f"{kind} does not inherit from quorum.StateMachine; nothing was started: write `class "
             f"{kind}(quorum.StateMachine)`, or use `open_replica` if it has `@command` methods"
         )
-    inherited = {*vars(StateMachine), *vars(CommandMachine)}
-    for name in sorted(inherited):
-        if inspect.iscoroutinefunction(getattr(type(machine), name, None)):
-            raise ConfigError(
-                f"{kind}.{name} is async, but a machine cannot wait: do the slow work first, then "
-                "propose a command with its result"
-            )
+    for interface in (StateMachine, CommandMachine, OnDisk):
+        if isinstance(machine, interface):
+            _check_methods(machine, interface)
     if type(machine.version) is not int or not 1 <= machine.version <= VERSIONS_MAX:
         raise ConfigError(
             f"{kind}.version is {machine.version!r:.100}, must be at least 1 and at most "
@@ -249,6 +245,23 @@ def check_usable(machine: object) -> None:
         )
     if not isinstance(machine.digest_format, bytes):
         raise ConfigError(f"{kind}.digest_format is {machine.digest_format!r:.100}, must be bytes")
+
+
+def _check_methods(machine: object, interface: type) -> None:
+    for name, declared in vars(interface).items():
+        if name.startswith("_") or not inspect.isfunction(declared):
+            continue
+        method, where = getattr(machine, name), f"{type(machine).__name__}.{name}"
+        if not callable(method):
+            raise ConfigError(
+                f"{where} is {method!r:.100}, must be a method as in quorum.{interface.__name__}: "
+                "define it with `def`, or give yours another name"
+            )
+        if inspect.iscoroutinefunction(method):
+            raise ConfigError(
+                f"{where} is async, but a machine cannot wait: do the slow work first, then "
+                "propose a command with its result"
+            )
 
 
 def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:

@@ -160,9 +160,11 @@ class JournalStorage:
             random: draws the server ID of an empty directory; None: the operating system does.
 
         Raises:
-            ConfigError: the members do not include this server.
+            ConfigError: the path is empty, or the members do not include this server.
 
         """
+        if directory == "":  # as from an unset variable; `Path` would take the working directory
+            raise ConfigError("the path of the directory is empty; nothing was changed: give one")
         mark = first_mark(members)
         if members is not None and members.everyone and node not in members.everyone:
             raise ConfigError(

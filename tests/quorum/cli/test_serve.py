@@ -115,12 +115,23 @@ def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
         (SERVE, "directory is missing"),
         ([*SERVE, "--data-dir", "unused"], "members is missing"),
         ([*SERVE, "--data-dir", "unused", "--members", "a=127.0.0.1:1"], "name is missing"),
+        ([*SERVE, "--data-dir=unused", "--listen=192.0.2.1:1", "--members="], "name is missing"),
+        (
+            [*SERVE, "--data-dir=unused", "--name=c", "--members=a=here:1", "--members=b=here:2"],
+            "c is not among the members (a, b)",
+        ),
     ],
 )
 def test_wrong_settings_are_reported_in_one_line(arguments, words, capsys):
     """Nothing is started."""
     assert main(arguments) == 1
     assert words in capsys.readouterr().err
+
+
+def test_a_backup_is_not_restored_into_an_empty_path(capsys):
+    """That would be the working directory."""
+    assert main(["backup", "restore", "unused", "", "--name", "a", "--cluster", "shop"]) == 1
+    assert "directory is empty" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -67,6 +67,21 @@ class Formatted(Labelled):
     digest_format = "json"  # type: ignore[assignment]
 
 
+class Large(Journal):
+    """A machine that sets a method like an attribute."""
+
+    is_large = True  # type: ignore[assignment]
+
+
+class NeverSynced(Journal):
+    """A machine on disk whose log would be compacted although it has stored nothing."""
+
+    open = export = close = Journal.snapshot
+
+    async def sync(self, index):
+        """Wait."""
+
+
 class Forgetful:
     """A machine without the base class."""
 
@@ -85,6 +100,8 @@ class Forgetful:
     [
         (Awaited, "the machine is the class Awaited: give an object"),
         (Awaited(), "Awaited.command is async, but a machine cannot wait"),
+        (NeverSynced(), "NeverSynced.sync is async, but a machine cannot wait"),
+        (Large(), "Large.is_large is True, must be a method"),
         (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
         (Labelled(), "Labelled.version is '1.0', must be at least 1"),
         (Releasing(), "Releasing.release is .*, must be a whole number"),
