@@ -119,7 +119,8 @@ def leading(
     """Take part in the election in the background, and run `job(token)` whenever elected.
 
     The block begins at once. At its end the job is cancelled and awaited, and the lock is released.
-    With asyncio and threads, `open()` and `close()` can take the place of the block.
+    With asyncio and threads, `open()` and `close()` can take the place of the block. As
+    `close()` waits for the job, the job itself must not call it.
 
     A job that raises is logged with its traceback. Another process takes over, and this one takes
     part again after five seconds. A job that returns keeps the lock, so it runs once for each

@@ -19,6 +19,7 @@ from catalog import AgentConfig, Command, Feature, Store, Table, open_node
 from catalog.extend import READ, Need
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog_agent.cli import main
+from catalog_agent.cli.tables import _for_json
 from tests.catalog.features.acl.test_custom_features import DENY, ROOT
 
 LIMIT_SECONDS = 120
@@ -95,6 +96,11 @@ async def test_tables_and_their_rows_are_listed(run):
     (row,) = json.loads(red)
     assert (row["name"], row["digest"], sorted(row["tags"])) == ("ant", "/w==", ["a", "b"])
     assert row["since"] == Model("", "").since.timestamp()
+
+
+def test_numbers_that_json_lacks_become_texts():
+    """A strict parser would refuse the whole output for one `Infinity`."""
+    assert ["inf", "nan", 1.5] == _for_json([float("inf"), float("nan"), 1.5])
 
 
 @pytest.mark.parametrize(

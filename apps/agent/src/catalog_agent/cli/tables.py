@@ -12,6 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import count
+from math import isfinite
 from typing import Any, Final
 
 from attrs import asdict, evolve
@@ -127,6 +128,8 @@ def _cell(value: object) -> str:
 def _for_json(value: Any) -> Any:
     """Convert the types of CBOR that JSON lacks: bytes become Base64, and the others texts."""
     match value:
+        case float() if not isfinite(value):
+            return str(value)
         case None | bool() | int() | float() | str():
             return value
         case bytes():
