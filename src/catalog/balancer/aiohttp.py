@@ -15,7 +15,11 @@ from catalog.balancer.discovery import Balancers
 from catalog.balancer.http_rules import IDEMPOTENT, Connections, Exchange, is_environment_proxy
 from catalog.balancer.pool import NoInstance
 
-NOT_SENT: Final = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
+NOT_SENT: Final = (
+    aiohttp.ClientConnectorError,
+    aiohttp.ConnectionTimeoutError,
+    aiohttp.ClientHttpProxyError,  # the proxy has opened no tunnel
+)
 FAILURES: Final = (
     aiohttp.ClientConnectionError,
     aiohttp.ClientPayloadError,

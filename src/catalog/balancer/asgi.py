@@ -69,7 +69,7 @@ class Registered:
             requests, until all consumers have noticed. SIGINT ends this time.
 
     Raises:
-        ValueError: the service has no port.
+        ValueError: the service has no port, or `drain` is negative.
 
     """
 
@@ -85,6 +85,8 @@ class Registered:
     ) -> None:
         if not service.port:
             raise ValueError(f"service {service.name!r} needs the port at which the server listens")
+        if not drain >= 0:
+            raise ValueError(f"drain must be 0 or more seconds, not {drain}")
         if service.id == service.name:
             parts = (service.name, service.address, str(service.port))
             service = evolve(service, id="-".join(filter(None, parts)))
@@ -153,6 +155,8 @@ class Registered:
             except Exception:  # by the specification, an early error means "not supported"
                 if answered:
                     raise
+                if received:  # the server would have logged it
+                    log.warning("the application runs without its startup", exc_info=True)
             if not answered:
                 if not received:
                     await receive()
@@ -284,7 +288,9 @@ class _Wakeups:
 
 
 class _Listeners:
-    """The asyncio servers that listen at a port in this process.
+    """The asyncio servers that listen at a port in this process; all of them if none does.
+
+    The latter is the case behind a proxy, and in a container whose port is mapped to another one.
 
     Workers share their listening socket, so one that leaves gets new connections until it closes
     its copy. ASGI has no way to do that. But servers open their port only after the startup, so
@@ -293,7 +299,8 @@ class _Listeners:
 
     def __init__(self, port: int) -> None:
         self._port = port
-        self._servers: list[asyncio.Server] = []
+        self._at_port: list[asyncio.Server] = []
+        self._others: list[asyncio.Server] = []
         self._patch = ExitStack()
         if sniffio.current_async_library() == "asyncio":
             loop = asyncio.get_running_loop()
@@ -305,8 +312,9 @@ class _Listeners:
 
         async def create_server(*arguments: Any, **options: Any) -> Any:
             server = await original(*arguments, **options)
-            if any(one.getsockname()[1:2] == (self._port,) for one in server.sockets):
-                self._servers.append(server)
+            is_at_port = any(one.getsockname()[1:2] == (self._port,) for one in server.sockets)
+            self._others = [one for one in self._others if one.sockets]  # those are not closed
+            (self._at_port if is_at_port else self._others).append(server)
             return server
 
         loop.create_server = create_server
@@ -317,7 +325,7 @@ class _Listeners:
 
     def close(self) -> None:
         """Stop accepting connections; call it in the loop."""
-        for server in self._servers:
+        for server in self._at_port or self._others:
             loop = server.get_loop()
             # asyncio drops a connection that is accepted in the step in which its server closes.
             if isinstance(loop, asyncio.SelectorEventLoop):

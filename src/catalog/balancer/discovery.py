@@ -209,7 +209,8 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follower.subscribe, "")
         nursery.start_soon(follower.use_agent_copy)
-        nursery.start_soon(follower.use_own_instances)
+        if not balancer.endpoints:  # after a new token or a `fork`, it knows more than those
+            nursery.start_soon(follower.use_own_instances)
         await follower.answered.wait()  # or a faster, distant data centre would get requests
         while True:
             with suppress(catalog.CatalogError):  # the old map is good enough

@@ -36,7 +36,7 @@ class Exchange(Pick):
         """The status of the response that the caller gets; 0 until there is one."""
         name = balancer.config.key_header
         super().__init__(balancer, headers.get(name) if name else None)
-        self.in_memory = in_memory
+        self._in_memory = in_memory
         self.is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
 
     @property
@@ -56,7 +56,7 @@ class Exchange(Pick):
         `may_be_upload` is true if the library raises the same error when the caller's own stream
         fails. With such a body it counts like status 500, which never ejects an instance at once.
         """
-        is_unclear = may_be_upload and sent and not self.in_memory
+        is_unclear = may_be_upload and sent and not self._in_memory
         failure = describe(error) if is_unclear else error
         return self.retry(failure, safe=self.is_repeatable or not sent)
 

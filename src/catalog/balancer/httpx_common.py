@@ -91,13 +91,14 @@ class _Transport:
         """Return whether the instance is to blame for an error."""
         library = self.library
         timeouts = (library.ConnectTimeout, library.ReadTimeout, library.WriteTimeout)
-        return isinstance(error, (library.NetworkError, library.RemoteProtocolError, *timeouts))
+        others = (library.NetworkError, library.RemoteProtocolError, library.ProxyError)
+        return isinstance(error, (*timeouts, *others))
 
     def _raise_unless_retried(self, exchange: Exchange, request: Any, error: Exception) -> None:
         if not self._is_failure(error):
             raise error
-        sent = not isinstance(error, self.library.ConnectError | self.library.ConnectTimeout)
-        if not exchange.retry_error(error, sent=sent):
+        not_sent = (self.library.ConnectError, self.library.ConnectTimeout, self.library.ProxyError)
+        if not exchange.retry_error(error, sent=not isinstance(error, not_sent)):
             kind: Any = type(error)
             raise kind(exchange.explain(), request=request) from error
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextvars import ContextVar
+from functools import cache
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import requests
 from requests.adapters import HTTPAdapter
 from requests.utils import select_proxy
-from urllib3 import HTTPConnectionPool, HTTPSConnectionPool, PoolManager
-from urllib3.connection import HTTPSConnection
-from urllib3.exceptions import ConnectTimeoutError, MaxRetryError
+from urllib3 import HTTPConnectionPool, PoolManager
 
 from catalog.balancer.balancer import Balancer, describe
 from catalog.balancer.discovery import Balancers
@@ -25,16 +24,24 @@ FAILURES: Final = (
     requests.exceptions.ChunkedEncodingError,
 )
 
-_connecting: ContextVar[bool] = ContextVar("connecting", default=False)
-"""True from the start of a TLS connection until its handshake has succeeded. The errors of requests
-do not tell a failed handshake from a failure after the request was sent."""
+_unsent: ContextVar[bool] = ContextVar("unsent", default=False)
+"""True until the present attempt has a connection. The errors of requests do not tell that: they
+are the same for a failed handshake or tunnel, and name only the last of urllib3's own tries."""
 
 
-class _TlsConnection(HTTPSConnection):
-    def connect(self) -> None:
-        _connecting.set(True)
-        super().connect()
-        _connecting.set(False)
+class _Noting:
+    """Makes a connection of urllib3 note when a request begins to be sent."""
+
+    def putrequest(self: Any, *arguments: Any, **options: Any) -> None:
+        if self.sock is None:
+            self.connect()
+        _unsent.set(False)
+        super().putrequest(*arguments, **options)  # type: ignore[misc]
+
+
+@cache
+def _noting(kind: type) -> type:
+    return kind if issubclass(kind, _Noting) else type(kind.__name__, (_Noting, kind), {})
 
 
 class _ToInstance(requests.PreparedRequest):
@@ -45,7 +52,8 @@ class _ToInstance(requests.PreparedRequest):
     ) -> None:
         super().__init__()
         url = urlsplit(str(request.url))
-        self.balancer, self.address, self.service_host = balancer, instance.address, url.hostname
+        self.balancer, self.address = balancer, instance.address
+        self.service_host = url.hostname or ""
         self.method, self.body = request.method, request.body
         self.url = url._replace(netloc=instance.address).geturl()
         self.headers = request.headers.copy()
@@ -61,8 +69,6 @@ class _InstancePools:
 
     def get(self, host: dict[str, Any], tls: dict[str, Any]) -> HTTPConnectionPool:
         pool = self._manager.connection_from_host(**host, pool_kwargs=tls)
-        if isinstance(pool, HTTPSConnectionPool):
-            pool.ConnectionCls = _TlsConnection
         self._pools.add(pool)
         return pool
 
@@ -116,6 +122,7 @@ class Adapter(HTTPAdapter):
         self, request: requests.PreparedRequest, **options: Any
     ) -> requests.Response:
         """See `HTTPAdapter.send`."""
+        outer = _unsent.set(False)  # the stream of another request may make this one
         try:
             balancer = self._balancers.for_host(urlsplit(str(request.url)).hostname or "")
             if balancer is None:
@@ -135,6 +142,8 @@ class Adapter(HTTPAdapter):
                     return response
         except NoInstance as error:
             raise requests.ConnectionError(str(error), request=request) from error
+        finally:
+            _unsent.reset(outer)
 
     def close(self) -> None:
         """Close all connections."""
@@ -146,10 +155,15 @@ class Adapter(HTTPAdapter):
         self, request: requests.PreparedRequest, verify: Any, proxies: Any = None, cert: Any = None
     ) -> Any:
         """See `HTTPAdapter`; each instance has pools of its own."""
+        pool: Any
         if proxies or not isinstance(request, _ToInstance):
-            return super().get_connection_with_tls_context(request, verify, proxies, cert)
-        pools = self._connections.of(request.balancer, request.address, request.service_host or "")
-        return pools.get(*self.build_connection_pool_key_attributes(request, verify, cert))
+            pool = super().get_connection_with_tls_context(request, verify, proxies, cert)
+        else:
+            own = self._connections.of(request.balancer, request.address, request.service_host)
+            pool = own.get(*self.build_connection_pool_key_attributes(request, verify, cert))
+        pool.ConnectionCls = _noting(pool.ConnectionCls)  # other hosts share the pool of a proxy
+        _unsent.set(True)
+        return pool
 
     def build_connection_pool_key_attributes(
         self, request: requests.PreparedRequest, verify: Any, cert: Any = None
@@ -168,17 +182,14 @@ class Adapter(HTTPAdapter):
         options: dict[str, Any],
     ) -> requests.Response | None:
         """Return the response, or `None` if another instance is to be tried."""
-        _connecting.set(False)
+        _unsent.set(False)
         try:
             response = super().send(redirected, **options)
             if not options.get("stream"):
                 _ = response.content  # a failure in the body belongs to this attempt
         except FAILURES as error:
-            sent = _may_be_sent(error)
-            may_be_upload = sent and type(error) is requests.ConnectionError
-            # The error is that of urllib3's last try, and an earlier one may have read the stream.
-            sent |= self.max_retries.total != 0 and not exchange.in_memory
-            if exchange.retry_error(error, sent=sent, may_be_upload=may_be_upload):
+            may_be_upload = type(error) is requests.ConnectionError
+            if exchange.retry_error(error, sent=not _unsent.get(), may_be_upload=may_be_upload):
                 return None
             raise type(error)(exchange.explain(), request=request) from error
         except requests.exceptions.RetryError as error:  # after a status that `max_retries` names
@@ -193,13 +204,6 @@ class Adapter(HTTPAdapter):
             return _Streamed(response, exchange)
         exchange.end()
         return response
-
-
-def _may_be_sent(error: Exception) -> bool:
-    """Return false if there was no connection; a refused one is a `ConnectTimeoutError` too."""
-    cause = error.args[0] if error.args else None
-    refused = isinstance(cause, MaxRetryError) and isinstance(cause.reason, ConnectTimeoutError)
-    return not refused and not _connecting.get()
 
 
 __all__ = ["Adapter"]

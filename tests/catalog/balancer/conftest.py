@@ -100,7 +100,7 @@ def by_streaming_requests(*arguments, **named):
 @contextmanager
 def by_requests(balancers, timeout, ca=None, proxy=None, *, stream=False):
     with requests.Session() as session:
-        session.stream, session.proxies = stream, {"http": proxy} if proxy else {}
+        session.stream, session.proxies = stream, {"all": proxy} if proxy else {}
         for scheme in ("http://", "https://"):
             session.mount(scheme, Adapter(balancers))
 

@@ -27,7 +27,8 @@ async def answer(scope, receive, send):
 
 def app():
     checks = [TtlCheck(float(os.environ["TTL"]))] if "TTL" in os.environ else []
-    service = Service("web", port=int(os.environ["PORT"]), checks=checks)
+    port = int(os.environ.get("MAPPED_PORT") or os.environ["PORT"])
+    service = Service("web", port=port, checks=checks)
     if "DRAIN" in os.environ:
         return Registered(answer, service, drain=float(os.environ["DRAIN"]))
     return Registered(answer, service)

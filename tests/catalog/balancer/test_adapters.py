@@ -1,6 +1,7 @@
 """All adapters follow the same rules, against small HTTP servers with scripted faults."""
 
 import asyncio
+import io
 import socket
 import ssl
 import subprocess
@@ -87,7 +88,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(self.server.name.encode())
 
-    do_GET = do_PUT = do_POST = answer  # noqa: N815
+    do_GET = do_PUT = do_POST = do_CONNECT = answer  # noqa: N815
 
     def log_message(self, *_):
         pass
@@ -278,6 +279,17 @@ def test_the_retries_of_urllib3_hide_no_error_responses(balancers, provide):
     assert "a" == ejected(balancers)
 
 
+def test_a_stream_that_urllib3_could_not_send_goes_to_another_instance(balancers, provide):
+    """None of its tries has had a connection."""
+    provide("a", "closed")
+    b = provide("b")
+    with session_with_retries(balancers, 1) as session:
+        for _ in range(2):
+            session.post("http://web/", data=io.BytesIO(b"text"), timeout=PATIENCE)
+
+    assert 2 * [("POST", "web", "/", b"text")] == b.seen
+
+
 def test_a_stream_that_urllib3_has_used_up_goes_to_no_other_instance(agent, balancers, provide):
     """The instance dies during the upload, so the last error is a refused connection."""
     others = []
@@ -297,6 +309,19 @@ def test_a_stream_that_urllib3_has_used_up_goes_to_no_other_instance(agent, bala
             session.put("http://web/", data=upload(), timeout=PATIENCE)
 
     assert [] == others[0].seen
+
+
+def test_a_stream_whose_source_refuses_a_connection_is_not_repeated(balancers, provide):
+    """That error is of another request, and this one has been sent."""
+    provide("a")
+    provide("b")
+
+    def upload():
+        yield b"text"
+        yield session.get(f"http://127.0.0.1:{free_ports(1)[0]}/").content
+
+    with session_with_retries(balancers, 0) as session, pytest.raises(ERRORS, match="carried out"):
+        session.post("http://web/", data=upload(), timeout=PATIENCE)
 
 
 async def test_a_probe_succeeds_if_the_caller_cancels_its_stream(balancers, provide):
@@ -369,6 +394,31 @@ def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, p
         send("GET", "http://web/x?q=1")
 
     assert [("GET", "web", f"http://127.0.0.1:{a.server_port}/x?q=1", b"")] == proxy.seen
+
+
+def test_a_request_without_a_tunnel_goes_to_another_instance(adapter, balancers, provide, serve):
+    """So a proxy reports an instance that refuses the connection."""
+    servers, proxy = [provide("a"), provide("b")], serve("proxy", 502)
+    with (
+        adapter(balancers, proxy=f"http://127.0.0.1:{proxy.server_port}") as send,
+        pytest.raises(ERRORS, match="no other instance is left"),
+    ):
+        send("POST", "https://web/", b"text")
+
+    assert {f"127.0.0.1:{one.server_port}" for one in servers} == {one[2] for one in proxy.seen}
+
+
+def test_a_request_that_a_proxy_has_got_is_not_repeated(adapter, balancers, provide, serve):
+    """The connection to the proxy may come from a request for another host."""
+    provide("a")
+    provide("b")
+    proxy = serve("proxy")
+    with adapter(balancers, proxy=f"http://127.0.0.1:{proxy.server_port}") as send:
+        send("GET", "http://example.org/")
+        proxy.fault = "silence"
+        assert "error" == outcome(send, "POST", "http://web/", b"text")
+
+    assert ["GET", "POST"] == [one[0] for one in proxy.seen]
 
 
 def test_connections_are_reused_until_their_instance_leaves(adapter, agent, balancers, provide):

@@ -75,6 +75,23 @@ def test_an_application_without_a_shutdown_stays_registered(agent, port):
     assert not agent.lookup("web").instances
 
 
+def test_an_exception_in_the_startup_is_logged(agent, port, caplog):
+    """By the specification the server goes on, but it does not see the exception."""
+
+    async def failing(_scope, receive, _send):
+        await receive()
+        raise OSError("no database")
+
+    with serving(Registered(failing, Service("web", port=port), agent=agent.address)):
+        wait_until(lambda: "OSError: no database" in caplog.text)
+
+
+def test_a_wrong_time_for_draining_is_refused():
+    """It would show only at SIGTERM, which the server would then never get."""
+    with pytest.raises(ValueError, match="drain must be 0 or more seconds"):
+        Registered(nothing, Service("web", port=80), drain=-1)
+
+
 def test_the_registration_outlives_its_agent(port, unused_address, tmp_path):
     """The agent returns with its cluster, but has lost its registrations."""
     service = Service("web", address="127.0.0.1", port=port)

@@ -78,6 +78,21 @@ async def test_a_balancer_knows_of_an_outage_that_begins_later(autojump_clock):
         assert not web.outage
 
 
+async def test_a_balancer_keeps_its_instances_if_it_starts_again_in_an_outage(autojump_clock):
+    """It does so with a new token, for which the agent has no copy, but its own instances."""
+    web = Balancer("web")
+    web.update([Endpoint("a", "10.0.0.1", 81), Endpoint("b", "10.0.0.2", 82)])
+    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
+        node = cluster.nodes["c1"]
+        agent = ScopedCatalog(node)
+        await agent.register(Service("web", port=81))
+        await cluster.crash("s1")
+        node.nursery.start_soon(follow_service, agent, web)
+        await trio.sleep(20)
+
+        assert [81, 82] == [one.port for one in web.endpoints]
+
+
 def test_the_registry_says_why_an_instance_is_not_used(agent):
     """An instance comes into use when its check passes."""
     agent.register(Service("web", id="a", port=81, checks=[TtlCheck(600)]))

@@ -250,11 +250,18 @@ def test_a_server_whose_event_loop_takes_the_signals_drains_too(start, agent, mo
     server.wait(PATIENCE)
 
 
-@pytest.mark.parametrize("kind", ["uvicorn", "hypercorn"])
-def test_a_worker_answers_each_connection_that_it_accepts(start, agent, kind):
+@pytest.mark.parametrize(
+    ("kind", "is_mapped"), [("uvicorn", False), ("hypercorn", False), ("uvicorn", True)]
+)
+def test_a_worker_answers_each_connection_that_it_accepts(
+    start, agent, monkeypatch, kind, is_mapped
+):
     """The server would close one whose request is still on its way, so the port closes first."""
-    server, port = start(agent.address, server=kind)
-    wait_until(lambda: agent.lookup("web").instances)
+    with socket.create_server(("127.0.0.1", 0)) as outside:
+        if is_mapped:  # as that of a container
+            monkeypatch.setenv("MAPPED_PORT", str(outside.getsockname()[1]))
+        server, port = start(agent.address, server=kind)
+        wait_until(lambda: agent.lookup("web").instances)
     server.terminate()
     with suppress(ConnectionRefusedError):
         while True:
