@@ -19,7 +19,6 @@ from catalog.errors import CatalogError
 from catalog.rpc.codec import Packed
 from catalog.rpc.connections import DOUBT_SECONDS, Connections
 from catalog.rpc.errors import ConnectionLost
-from catalog.rpc.forward import MARGIN_SECONDS
 from catalog.rpc.request import Answerer, Request
 from quorumkit.addresses import Address, format_address
 
@@ -27,6 +26,8 @@ LATE_SECONDS: Final = 0.5
 """After this time an answer is late. It is also the interval at which the servers are asked."""
 SILENT_SECONDS: Final = 1.0
 """A server that has not said by then who leads counts as knowing no leader."""
+REDIAL_SECONDS: Final = 0.1
+"""If a silent server answers a new connection in this time, only the old one was at fault."""
 
 
 class LeaderWatch(Connections):
@@ -38,8 +39,8 @@ class LeaderWatch(Connections):
     def __init__(self, connections: Connections, servers: Callable[[], Iterable[Address]]) -> None:
         self._connections = connections
         self._servers = servers
-        self._waiting: dict[trio.CancelScope, tuple[Address, float]] = {}
-        """The requests under way, each with its agent and the time at which it is late."""
+        self._waiting: dict[trio.CancelScope, tuple[Address, float, bool]] = {}
+        """The requests under way, each with its agent, when it is late, and if it is repeatable."""
         self._in_use = trio.Event()
         self._abandoned: tuple[Address | None, float] = None, -inf
         """The server that was last left behind, and until when others are preferred to it."""
@@ -57,7 +58,7 @@ class LeaderWatch(Connections):
         if request.wait_seconds or request.datacenter or request.ANSWERER is Answerer.AGENT:
             return await fetch(address, request, no_forward=no_forward, timeout=timeout)
         with trio.CancelScope() as scope:
-            self._waiting[scope] = address, trio.current_time() + LATE_SECONDS
+            self._waiting[scope] = address, trio.current_time() + LATE_SECONDS, request.REPEATABLE
             self._in_use.set()
             try:
                 return await fetch(address, request, no_forward=no_forward, timeout=timeout)
@@ -82,19 +83,27 @@ class LeaderWatch(Connections):
                 await self._in_use.wait()
             await trio.sleep(LATE_SECONDS)
             now = trio.current_time()
-            for address in sorted({to for to, late in self._waiting.values() if late <= now}):
-                if await self._is_left_behind(address):
-                    self._abandon(address)
+            for address in sorted({to for to, late, _ in self._waiting.values() if late <= now}):
+                await self._look_after(address)
+
+    async def _look_after(self, address: Address) -> None:
+        info = await self._ask(address)
+        if info is None and (info := await self._ask(address, REDIAL_SECONDS)):
+            # A connection that lost data in a partition may stay silent long after that has ended.
+            for scope, (to, _, is_repeatable) in self._waiting.items():
+                if to == address and is_repeatable:
+                    scope.cancel()
+        if await self._is_left_behind(address, info):
+            self._abandon(address)
 
     def _abandon(self, address: Address) -> None:
         self._abandoned = address, trio.current_time() + DOUBT_SECONDS
-        for scope, (to, _) in self._waiting.items():
+        for scope, (to, *_) in self._waiting.items():
             if to == address:
                 scope.cancel()
 
-    async def _is_left_behind(self, address: Address) -> bool:
+    async def _is_left_behind(self, address: Address, info: AgentInfo | None) -> bool:
         """Return true if a server knows no leader or is silent, while another server leads."""
-        info = await self._ask(address)
         if info is not None and (info.leader or info.agent is not Role.SERVER):
             return False
         for other in [one for one in self._servers() if one != address]:
@@ -102,7 +111,8 @@ class LeaderWatch(Connections):
                 return info.peers.get(info.leader) != format_address(address)
         return False
 
-    async def _ask(self, address: Address) -> AgentInfo | None:
-        with trio.move_on_after(SILENT_SECONDS), suppress(CatalogError):
-            return await self._connections.call(address, Info(), timeout=MARGIN_SECONDS)
+    async def _ask(self, address: Address, seconds: float = SILENT_SECONDS) -> AgentInfo | None:
+        """Ask who leads. The call's own timeout comes first, because it retires the connection."""
+        with trio.move_on_after(1.1 * seconds), suppress(CatalogError):
+            return await self._connections.call(address, Info(), timeout=seconds)
         return None

@@ -38,7 +38,7 @@ from catalog.store.write import (
 )
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
 from quorum.machine.session_requests import SECRET_IDS, open_request
-from quorum.trio.releases import may_put_in_force
+from quorum.trio.releases import defer_to_oldest_founder, may_put_in_force
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -170,8 +170,10 @@ class Replica:
             if not self._is_due():
                 return
             await self.barrier()  # now the replica and the configuration are current
+            if store.in_force is None:
+                await defer_to_oldest_founder(self.server)
             if self._is_due():
-                # Founders of different releases begin at version 1, with the leader's schemas.
+                # Founders of different releases begin at version 1, with the oldest schemas.
                 is_agreed = may_put_in_force(self.server, founding=True)
                 versions = store.supported if is_agreed else store.versions
                 await self.server.propose(encode(RaiseVersions(versions, packed(store.schemas))))

@@ -49,7 +49,7 @@ class StateMachine(ABC):
 
     release: int = 0
     """A digest (64 bits) of the machine's types and migrations. Servers report it to their leader,
-    which so learns when all of them run the same release."""
+    which so learns when all of them run the same release. An older one has a lower number."""
 
     in_thread: bool = False
     """True gives a slow machine one thread for all its calls, so that heartbeats continue. Read it

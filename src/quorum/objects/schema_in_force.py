@@ -3,7 +3,7 @@
 This is the one rule for releases, of replicated objects and of the features of `catalog`.
 
 Annotations do not say which fields are new. So the log records the schemas of a release: at first
-those of the cluster's founders, and then those of each release that all servers run (see
+those of the oldest founder, and then those of each release that all servers run (see
 `quorum.trio.releases`). Meanwhile all releases write commands, results and snapshots in the
 recorded schemas. A newer release leaves out the fields that it has added, and refuses values that
 the older one could not read. A release that would read stored values differently does not run.
@@ -62,9 +62,13 @@ def _is_stored(key: str) -> bool:
 
 
 def release_of(schemas: Schemas, versions: object = None) -> int:
-    """Return the digest by which servers report their release; see `StateMachine.release`."""
-    shapes = {key: schemas[key].shape for key in sorted(schemas)}
-    return int.from_bytes(sha256(cbor2.dumps([shapes, versions])).digest()[:8])
+    """Return the number by which servers report their release; see `StateMachine.release`.
+
+    It is the size of the schemas (24 bits) and a digest (40 bits). So each addition raises it.
+    """
+    shapes = cbor2.dumps({key: schemas[key].shape for key in sorted(schemas)})
+    digest = sha256(shapes + cbor2.dumps(versions)).digest()
+    return min(len(shapes), 2**24 - 1) << 40 | int.from_bytes(digest[:5])
 
 
 def encode_schemas(schemas: Schemas) -> bytes:

@@ -3,6 +3,9 @@
 Each follower reports its version and a digest of its schemas to the leader. When all reports equal
 the leader's own, it switches to that version and records those schemas. `catalog` does the same for
 its features, by `may_put_in_force`.
+
+A new cluster needs some schemas at once. Only the oldest founder has those that all can keep to, so
+it gets the leadership, and records its own: see `defer_to_oldest_founder`.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from quorum.errors import CommandFailed, QuorumError
+from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorum.log import log_event
 from quorum.objects.commands import Command, NotUpgraded, Path
 
@@ -24,6 +27,9 @@ if TYPE_CHECKING:  # a client agent of `catalog` imports this module, and needs 
 
 RELEASE_SECONDS: Final = 0.5
 """The interval at which a leader looks at the reports. A first command may record the schema."""
+
+FOUNDERS_SECONDS: Final = 0.5
+"""The first leader waits so long for the reports of all founders."""
 
 WAIT_SECONDS: Final = 2.0
 """A call waits so long for its release, which the leader may be about to put in force."""
@@ -42,6 +48,28 @@ def may_put_in_force(server: Server, *, founding: bool) -> bool:
     return server.is_leader and all_answered and not statistics.other_releases
 
 
+async def defer_to_oldest_founder(server: Server) -> None:
+    """Hand the leadership to a voter with an older release, if any, and raise `NotLeader` then.
+
+    A founder that does not answer in time is left out, because a majority must be able to begin.
+    """
+    deadline = trio.current_time() + FOUNDERS_SECONDS
+    while trio.current_time() < deadline:
+        if all(version for _, version in server.statistics().versions):
+            break
+        await trio.sleep(POLL_SECONDS)
+    if oldest := server.statistics().oldest_voter:
+        with suppress(ChangeRefused):
+            await server.transfer_leadership(oldest)
+    if not server.is_leader:
+        raise NotLeader(server.leader)
+
+
+def _awaits_founding(server: Server, machine: Replicated[Any]) -> bool:
+    """Return whether the leader must choose the schemas or the version before the first command."""
+    return machine.is_new and (machine.version > 1 or len(server.statistics().members.voters) > 1)
+
+
 def encode_at_once(
     machine: Replicated[Any], *call: *tuple[Path, Command, Sequence[Any], Mapping[str, Any]]
 ) -> bytes | None:
@@ -55,6 +83,7 @@ def encode_at_once(
 
 
 async def encode_call(
+    server: Server,
     machine: Replicated[Any],
     read_barrier: Callable[[], Awaitable[object]],
     *call: *tuple[Path, Command, Sequence[Any], Mapping[str, Any]],
@@ -62,14 +91,14 @@ async def encode_call(
     """Return `Replicated.encode_call`, after a read barrier if the machine may be outdated.
 
     A server that lags, or has just restarted, may not know the release in force. The first command
-    of a new cluster waits until that has switched to the newest version.
+    of a new cluster waits until that has recorded its release.
     """
     if encoded := encode_at_once(machine, *call):
         return encoded
     await read_barrier()
     deadline = trio.current_time() + WAIT_SECONDS
     while trio.current_time() < deadline:
-        if not (machine.is_new and machine.version > 1) or call[1].is_internal:
+        if not _awaits_founding(server, machine) or call[1].is_internal:
             with suppress(NotUpgraded):
                 return machine.encode_call(*call)
         await trio.sleep(POLL_SECONDS)
@@ -83,7 +112,7 @@ async def put_in_force(server: Server, machine: Replicated[Any]) -> None:
     """
     has_failed = False
     while True:
-        is_awaited = machine.is_new and machine.version > 1 and not has_failed
+        is_awaited = _awaits_founding(server, machine) and not has_failed
         await trio.sleep(POLL_SECONDS if is_awaited else RELEASE_SECONDS)
         if not server.is_leader or machine.is_in_force:
             continue
@@ -101,7 +130,8 @@ async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -
     if machine.schema is not None and not may_put_in_force(server, founding=False):
         return
     await server.read_barrier()
-    founding = machine.is_new
+    if founding := machine.is_new:
+        await defer_to_oldest_founder(server)
     is_agreed = may_put_in_force(server, founding=founding)
     if is_agreed and migrate and machine.in_force < machine.version:
         await server._upgrade(machine.version, founding=founding)  # noqa: SLF001 - of this package

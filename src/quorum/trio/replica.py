@@ -291,7 +291,7 @@ class LocalClient:
             return self._propose(header + join_calls(batch.requests()))
 
         if type(first.request) is not bytes:
-            first.request = await encode_call(self.machine, catch_up, *first.request)
+            first.request = await encode_call(self.server, self.machine, catch_up, *first.request)
         answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
         batch.settle(enumerate(answer if len(batch.calls) > 1 else [answer]))
 

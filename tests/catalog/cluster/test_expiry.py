@@ -212,6 +212,26 @@ async def test_a_silent_leader_expires_no_healthy_provider(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
+async def test_a_connection_that_a_partition_broke_delays_no_later_renewal(autojump_clock):
+    """Each server leads again after it was cut off, when the others still have connections."""
+
+    async def provide(node):
+        await node.do(Offer(Provider(node.name)))
+        while True:
+            assert await node.renew(PROVIDERS, node.name)
+            await trio.sleep(1)
+
+    async with open_cluster(FEATURE) as cluster, trio.open_nursery() as nursery:
+        nursery.start_soon(provide, cluster.nodes["c1"])
+        for one_way in (False, False, True, True):
+            await trio.sleep(8)
+            cluster.partition((await cluster.leader()).name, one_way=one_way)
+            await trio.sleep(12)
+            cluster.heal()
+        nursery.cancel_scope.cancel()
+
+
 async def test_mistakes_are_refused(autojump_clock):
     """A time to live is positive, and only a table that has one can be renewed."""
     with pytest.raises(ValueError, match="must be seconds above 0"):

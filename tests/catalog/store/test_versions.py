@@ -127,6 +127,23 @@ async def test_a_rolling_upgrade_takes_effect_with_the_last_server(autojump_cloc
         await cluster.settle()
 
 
+@pytest.mark.parametrize("older", ["s1", "s2", "s3", "s1 s2", "s1 s3", "s2 s3"])
+async def test_mixed_founders_begin_with_the_oldest_release(autojump_clock, monkeypatch, older):
+    """Whoever is elected, no server stops, and new commands wait for the upgrade."""
+    start = Cluster.start_soon
+
+    def start_mixed(cluster: Cluster, name: str, *_: Feature) -> None:
+        start(cluster, name, FIRST if name in older else SECOND)
+
+    monkeypatch.setattr(Cluster, "start_soon", start_mixed)
+    async with open_cluster(SECOND) as cluster:
+        with pytest.raises(Refused):
+            await cluster.nodes["c1"].do(Reset())
+        assert 11 == await cluster.nodes["c1"].do(AddUpToTen(11))
+        await cluster.settle()
+        assert {1} == versions(cluster)
+
+
 @pytest.mark.long
 async def test_a_rollback_is_possible_until_the_version_is_raised(autojump_clock):
     """The old release reads the log and the snapshots that the new one wrote."""

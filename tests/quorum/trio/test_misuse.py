@@ -217,31 +217,20 @@ async def test_a_slow_snapshot_is_named_in_the_log(caplog, monkeypatch, autojump
 
 
 async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
-    """The older one stops before the first command that it does not know, and says what to do."""
+    """A founder that comes too late stops before a command that it lacks, and says what to do."""
     network, names = MemoryNetwork(), ("ann", "bob", "cem")
-    errors = []
 
-    async def serve(name, state):
+    def opened(name, state):
         storage = MemoryStorage(members=Members(voters=names))
-        link, patient = network.link(name), Config(election_timeout=2.0)  # so that ann leads first
-        with pytest.raises(MachineTooOld) as caught:
-            async with open_replica(name, state, storage=storage, links=link, config=patient):
-                await trio.sleep_forever()
-        errors.append(str(caught.value))
+        return open_replica(name, state, storage=storage, links=network.link(name))
 
-    storage = MemoryStorage(members=Members(voters=names))
-    async with (
-        trio.open_nursery() as callers,
-        open_replica("ann", Waker(), storage=storage, links=network.link("ann")) as ann,
-    ):
-        callers.start_soon(ann.do, Waker.wake)
-        async with trio.open_nursery() as older:
-            older.start_soon(serve, "bob", Sleeper())
-            older.start_soon(serve, "cem", Sleeper())
-        callers.cancel_scope.cancel()
-    assert 2 == len(errors)
-    assert "`wake` is missing" in errors[0]
-    assert "start it with the release that the cluster has put in force" in errors[0]
+    async with opened("ann", Waker()) as ann, opened("bob", Waker()):
+        await ann.do(Waker.wake)
+        with pytest.raises(MachineTooOld) as caught:
+            async with opened("cem", Sleeper()):
+                await trio.sleep_forever()
+    assert "`wake` is missing" in str(caught.value)
+    assert "start it with the release that the cluster has put in force" in str(caught.value)
 
 
 @define
@@ -268,5 +257,5 @@ async def test_a_test_cluster_names_the_entry_at_which_replicas_differ(autojump_
             for method in (Dice.rest, Dice.rest, Dice.throw, Dice.rest):
                 await cluster.replicas["n1"].do(method)
 
-    with pytest.raises(MachineFailed, match=r"entries 5 to 5: .*Look for a clock"):
+    with pytest.raises(MachineFailed, match=r"entries 6 to 6: .*Look for a clock"):
         await play()

@@ -224,6 +224,23 @@ async def test_a_server_cannot_go_back_once_the_release_is_in_force(autojump_clo
         await go_back()
 
 
+@pytest.mark.parametrize("new", [Wider, New])
+@pytest.mark.parametrize("older", [*NAMES, "ann bob", "ann cem", "bob cem"])
+async def test_mixed_founders_begin_with_the_oldest_release(nursery, autojump_clock, new, older):
+    """Whoever is elected, and although the first command comes from the new release."""
+    cluster = Cluster(nursery)
+    await cluster.start(Old, *older.split())
+    newer = await cluster.start(new, *(name for name in NAMES if name not in older))
+    with pytest.raises(ValueError, match="is new in this release"):
+        await newer.do(new.add, NewJob("a", priority=5))
+    await newer.do(new.add, NewJob("first"))
+    assert ["first"] == await cluster.names()
+
+    await cluster.start(new, *older.split())
+    await trio.sleep(3)
+    assert 5 == (await newer.do(new.add, NewJob("a", priority=5))).priority
+
+
 def test_two_releases_may_send_their_first_commands_at_once():
     """Each carries its schema. The old release skips the new fields of the second one."""
     old = Replicated(Old())
@@ -535,8 +552,9 @@ async def test_the_version_rises_with_the_last_server(cluster, autojump_clock):
     ann = await cluster.start(New, "ann", "bob")
     await trio.sleep(10)
     assert 1 == ann.server.statistics().version
-    await (await cluster.start(New, "cem")).do(New.add, NewJob("second"))
+    cem = await cluster.start(New, "cem")
     await trio.sleep(2)
+    await cem.do(New.add, NewJob("second"))
     await ann.do(New.clear)
     assert [1, -1] == await ann.read(lambda it: it.migrated)
 

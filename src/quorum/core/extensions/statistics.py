@@ -6,7 +6,7 @@ from attrs import frozen
 
 from quorum.core.effects import Role
 from quorum.core.extensions import readiness
-from quorum.core.extensions.versions import other_releases
+from quorum.core.extensions.versions import oldest_voter, other_releases
 from quorum.core.lease import lease_end
 from quorum.core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
 from quorum.core.state import Difference, State
@@ -73,6 +73,8 @@ class Statistics:
     """The other voters whose states were last seen to differ from that of the majority."""
     awaits_comparison: bool = False
     """This server differed from the majority before its restart, and was not compared since."""
+    oldest_voter: NodeId | None = None
+    """When leading: the voter with the oldest release, if that is older than ours."""
     keeps_up: bool = False
     """The state machine has applied all that was committed an election timeout or two ago."""
     searching: bool = False
@@ -107,6 +109,7 @@ def statistics_of(state: State) -> Statistics:
         version=log.version_at(state.commit),
         versions=tuple((name, peer.version) for name, peer in state.peers.items()),
         other_releases=other_releases(state),
+        oldest_voter=oldest_voter(state),
         caught_up=state.caught_up,
         keeps_up=readiness.keeps_up(state),
         removed=state.removed,

@@ -81,6 +81,17 @@ def other_releases(state: State) -> tuple[NodeId, ...]:
     return tuple(name for name, it in peers if it.version and (it.version, it.release) != ours)
 
 
+def oldest_voter(state: State) -> NodeId | None:
+    """Return the voter that has reported the lowest release, if below ours; leaders only."""
+    older = [
+        (peer.release, name)
+        for name, peer in state.peers.items()
+        if peer.version and peer.release < state.machine_release
+        if name in state.log.members.voters
+    ]
+    return min(older)[1] if older else None
+
+
 def _too_old(state: State, event: UpgradeProposed) -> str:
     """Name the members that are not known to support a version, if there are any; leaders only."""
     known = {name: peer.version for name, peer in state.peers.items()}
