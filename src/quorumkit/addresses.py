@@ -25,6 +25,8 @@ def parse_address(text: str) -> Address:
     host, colon, port = text.rpartition(":")
     if "://" in text:
         raise ValueError(f"{text!r} is a URL: write only host:port, such as 10.0.0.1:8300")
+    if ":" in host and (";" in host or len(host.split()) > 1):
+        raise ValueError(f"{text!r} is not host:port: in a list, put commas between the addresses")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
@@ -35,10 +37,11 @@ def parse_address(text: str) -> Address:
 
 
 def address_list(addresses: str | Iterable[T]) -> tuple[str | T, ...]:
-    """Return the items of a list of addresses, which may also be one text with commas."""
+    """Return the items of a list of addresses. It, and each item, may be a text with commas."""
     if isinstance(addresses, str):
         return tuple(filter(None, map(str.strip, addresses.split(","))))
-    return tuple(addresses)
+    lists = (address_list(one) if isinstance(one, str) and one else (one,) for one in addresses)
+    return tuple(one for items in lists for one in items)
 
 
 def check_address(host: str, port: int) -> Address:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorumkit.addresses import format_address, parse_address
+from quorumkit.addresses import address_list, format_address, parse_address
 
 
 @pytest.mark.parametrize(
@@ -40,4 +40,17 @@ def test_an_address_is_read_and_written(text, address):
 def test_an_invalid_address_is_refused_with_a_reason(text, reason):
     """`getaddrinfo` would accept some of them: port 70000 becomes 4464 there."""
     with pytest.raises(ValueError, match=reason):
+        parse_address(text)
+
+
+@pytest.mark.parametrize("given", ["a:1, b:2,", ["a:1", "b:2\n"], ["a:1,b:2"]])
+def test_a_list_of_addresses_has_one_form(given):
+    """A variable of the environment often ends up as the only item of a list."""
+    assert ("a:1", "b:2") == address_list(given)
+
+
+@pytest.mark.parametrize("text", ["a:1 b:2", "a:1\nb:2", "a:1;b:2"])
+def test_a_list_without_commas_is_not_taken_for_ipv6(text):
+    """The error says how to write the list."""
+    with pytest.raises(ValueError, match="put commas between"):
         parse_address(text)

@@ -90,6 +90,12 @@ def other_releases_overlooked(patch):
     patch.setattr("quorum.core.extensions.statistics.other_releases", lambda _state: ())
 
 
+@broken(Named(f"{TESTS}::test_mixed_founders_begin_with_the_oldest_release"))
+def oldest_founder_overlooked(patch):
+    """Records the schema of the first leader, although other founders lack parts of it."""
+    patch.setattr("quorum.core.extensions.statistics.oldest_voter", lambda _state: None)
+
+
 @broken(Named(f"{TESTS}::test_a_new_cluster_begins_at_the_newest_version"))
 def first_command_does_not_wait(patch):
     """Applies the first command of a new cluster before its migrations."""

@@ -29,7 +29,7 @@ from quorumkit.certificates import Certificates, certificate_names, shake_hands
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
-    return tuple(names.split(",") if isinstance(names, str) else names)
+    return tuple(map(str.strip, names.split(",")) if isinstance(names, str) else names)
 
 
 @frozen

@@ -37,3 +37,8 @@ def test_an_invalid_setting_is_refused(wrong):
     """The error names the setting."""
     with pytest.raises(ConfigError, match=next(iter(wrong)).rstrip("s")):
         DnsSettings(**wrong)
+
+
+def test_recursors_may_be_one_text_with_commas():
+    """They have the form of all lists of addresses."""
+    assert ("a:53", "b:53") == DnsSettings(recursors="a:53, b:53").recursors

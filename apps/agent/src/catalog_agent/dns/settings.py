@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Any
 
 from attrs import Attribute, field, frozen
 
 from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
-from catalog.limits import strings
+from quorumkit.addresses import address_list
 
 TTL_SECONDS_MAX = 2**31 - 1
 """RFC 2181, section 8."""
@@ -30,6 +31,10 @@ def _check_ttl(_self: object, attribute: Attribute[Any], value: object) -> None:
 def _check_timeout(_self: object, attribute: Attribute[Any], value: float) -> None:
     if not 0 < value <= 60:
         raise ConfigError(f"dns {attribute.name} must be up to 60 seconds, not {value!r}")
+
+
+def _addresses(value: Iterable[str]) -> tuple[str, ...]:
+    return address_list(value)
 
 
 def _check_recursors(_self: object, _attribute: Attribute[Any], value: tuple[Any, ...]) -> None:
@@ -57,7 +62,7 @@ class DnsSettings:
     truncate: bool = True
     """Tell clients if records did not fit into a datagram, so that they ask again by TCP. Without
     this, they use those that did fit."""
-    recursors: tuple[str, ...] = field(default=(), converter=strings, validator=_check_recursors)
+    recursors: tuple[str, ...] = field(default=(), converter=_addresses, validator=_check_recursors)
     """`host:port` of resolvers for names outside of the domain; none: such names are refused."""
     recursor_timeout: float = field(default=2.0, validator=_check_timeout)
     """The timeout for each of the `recursors`."""
