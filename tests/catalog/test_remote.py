@@ -8,6 +8,7 @@ from catalog.cluster.requests import Info
 from catalog.extend import Request
 from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
 from catalog.rpc.errors import Unreachable
+from catalog.rpc.identity import ClusterIdentity
 
 
 class Servers:
@@ -15,6 +16,7 @@ class Servers:
 
     def __init__(self, *ports: int) -> None:
         self.ports = ports
+        self.identity = ClusterIdentity()
 
     def in_doubt(self, _address) -> bool:
         return False
