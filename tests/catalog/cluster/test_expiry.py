@@ -217,18 +217,18 @@ async def test_a_connection_that_a_partition_broke_delays_no_later_renewal(autoj
     """Each server leads again after it was cut off, when the others still have connections."""
 
     async def provide(node):
-        await node.do(Offer(Provider(node.name)))
         while True:
             assert await node.renew(PROVIDERS, node.name)
             await trio.sleep(1)
 
     async with open_cluster(FEATURE) as cluster, trio.open_nursery() as nursery:
+        await cluster.nodes["c1"].do(Offer(Provider("c1")))
         nursery.start_soon(provide, cluster.nodes["c1"])
         for one_way in (False, False, True, True):
-            await trio.sleep(8)
             cluster.partition((await cluster.leader()).name, one_way=one_way)
             await trio.sleep(12)
             cluster.heal()
+            await trio.sleep(8)
         nursery.cancel_scope.cancel()
 
 
