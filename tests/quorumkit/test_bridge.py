@@ -469,7 +469,7 @@ def test_pending_calls_fail_when_trio_ends():
             outcomes.append(str(error))
 
     async def die():
-        raise SystemExit
+        raise KeyboardInterrupt
 
     with threads() as callers:
         waiting, trio_thread = Waiting(), callers.wait(immediate(threading.current_thread))

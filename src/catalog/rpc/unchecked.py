@@ -18,6 +18,7 @@ from cattrs import BaseConverter
 
 from catalog.limits import EMPTY
 from quorum.objects.object_graph import LOCAL, field_names
+from quorum.objects.records import implied_hints
 from quorumkit.caching import per_type
 
 T = TypeVar("T")
@@ -73,12 +74,11 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
 
     def structure(data: Any, _: Any) -> Any:
         if not hooks:  # not earlier: a class may refer to itself
+            implied = implied_hints(kind)
             for field in attrs.fields(attrs.resolve_types(kind)):
                 if LOCAL not in field.metadata:
-                    hooks[field.name] = (
-                        converter.get_structure_hook(type_ := field.type or Any),
-                        type_,
-                    )
+                    type_ = implied.get(field.name, field.type or Any)
+                    hooks[field.name] = converter.get_structure_hook(type_), type_
                 defaults.append((field.name, *_default_of(field)))
         value: Any = _new(kind)
         assign = _setter_of(value)

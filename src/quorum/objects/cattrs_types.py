@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextvars import ContextVar
+from dataclasses import InitVar
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
 from enum import Enum, EnumType
@@ -42,7 +43,14 @@ from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.hooks import Hooks
 from quorum.objects.object_graph import field_names, local_fields
 from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
-from quorum.objects.records import as_key, field_hints, meaning_of
+from quorum.objects.records import (
+    as_key,
+    field_hint,
+    field_hints,
+    frozen_without_init,
+    implied_hints,
+    meaning_of,
+)
 from quorum.objects.tuples import UntypedTuple
 from quorum.objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
@@ -113,21 +121,46 @@ class Converter(Cbor2Converter):
 
     def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
         """Write also the fields with `init=False`, because they are state too."""
-        omits = self.omits_defaults(cl)
+        omits, overrides = self.omits_defaults(cl), self._overrides(cl)
         return make_dict_unstructure_fn(
-            cl, self, _cattrs_omit_if_default=omits, _cattrs_include_init_false=True, **_local(cl)
+            cl, self, _cattrs_omit_if_default=omits, _cattrs_include_init_false=True, **overrides
         )
 
     def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
         """Read what `gen_unstructure_attrs_fromdict` writes, and refuse unknown fields."""
-        return make_dict_structure_fn(
+        late = {
+            name: self._field_hooks(cl, name) for name in frozen_without_init(get_origin(cl) or cl)
+        }
+        read = make_dict_structure_fn(
             cl,
             self,
             _cattrs_forbid_extra_keys=True,
             _cattrs_detailed_validation=False,
-            _cattrs_include_init_false=True,
-            **_local(cl),
+            _cattrs_include_init_false=not late,
+            **self._overrides(cl),
         )
+
+        def read_frozen(plain: Mapping[str, Any], kind: Any) -> T:
+            record = read({name: plain[name] for name in plain if name not in late}, kind)
+            for name in filter(plain.__contains__, late):
+                object.__setattr__(record, name, late[name].typed(plain[name]))
+            return record
+
+        return read_frozen if late else read
+
+    def _overrides(self, annotation: Any) -> dict[str, Any]:
+        """Tell cattrs of the fields that are local, and of those whose types it would mistake."""
+
+        def with_hooks(hooks: Hooks) -> Any:
+            return override(struct_hook=lambda it, _: hooks.typed(it), unstruct_hook=hooks.plain)
+
+        kind = get_origin(annotation) or annotation
+        own = {one: with_hooks(self._field_hooks(annotation, one)) for one in implied_hints(kind)}
+        return own | {name: override(omit=True) for name in local_fields(kind)}
+
+    def _field_hooks(self, annotation: Any, name: str) -> Hooks:
+        hooks = cache(lambda: self._hooks(field_hint(annotation, name)))  # it may refer to itself
+        return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
 
     def _typed_scalar(self, value: Any, kind: Any) -> Any:
         if value.__class__ is kind or kind is Final:  # cattrs chose this hook by the default
@@ -148,7 +181,11 @@ class Converter(Cbor2Converter):
             seen.add(kind)
         elif isinstance(origin, type) and field_names(origin) and origin not in seen:
             seen.add(origin)
-            parts += field_hints(origin).values()
+            hints = field_hints(origin)
+            _check_init_vars(origin, hints)
+            parts += hints.values()
+            for name in implied_hints(origin):
+                self._hooks(field_hint(kind, name))
         for part in parts:
             self._check_parts(part, seen)
             is_late = is_model(kind) or _is_alias(kind) or _lacks_arguments(part)
@@ -193,8 +230,13 @@ def add_custom_type(kind: type) -> None:
         converter._register_custom(kind)  # noqa: SLF001 - of this module
 
 
-def _local(kind: Any) -> dict[str, Any]:
-    return {name: override(omit=True) for name in local_fields(get_origin(kind) or kind)}
+def _check_init_vars(kind: type, hints: Mapping[str, Any]) -> None:
+    for name, hint in hints.items():
+        if isinstance(hint, InitVar) and not hasattr(kind, name):
+            raise TypeError(
+                f"{kind.__name__} cannot be made from its fields: give its InitVar `{name}` a "
+                f"default, or make it a field"
+            )
 
 
 def _is_alias(kind: Any) -> bool:

@@ -54,6 +54,7 @@ from quorum.objects.records import (
     field_hints,
     filled,
     has_overrides,
+    is_frozen,
     only_stores_fields,
 )
 from quorum.objects.tuples import loads_with_tuples
@@ -100,13 +101,14 @@ class Columns:
         keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
         parameters = inspect.signature(kind).parameters.values()
         positional = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
+        assign: Any = object.__setattr__ if is_frozen(kind) else setattr
 
         def make(*values: Any) -> Any:
             pairs = list(zip(names, values, strict=True))
             record = kind(**{keywords[name]: value for name, value in pairs if name in keywords})
             for name, value in pairs:
                 if name not in keywords:
-                    setattr(record, name, value)
+                    assign(record, name, value)
             return record
 
         call = kind if positional == list(map(keywords.get, names)) else make

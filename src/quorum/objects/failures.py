@@ -38,7 +38,7 @@ def failure_of(error: Exception) -> Failed:
     return Failed(describe(error).encode(errors="replace").decode(), details_of(error))
 
 
-def details_of(error: Exception) -> bytes:
+def details_of(error: BaseException) -> bytes:
     """Encode an exception for `as_own_type`."""
     classes = [(kind.__module__, kind.__qualname__) for kind in type(error).__mro__]
     own: Any = type(error)
@@ -50,7 +50,7 @@ def details_of(error: Exception) -> bytes:
     return cbor2.dumps([classes, args, kept], encoders=_ENCODERS)
 
 
-def _slots(error: Exception) -> dict[str, Any]:
+def _slots(error: BaseException) -> dict[str, Any]:
     """Return the attributes in `__slots__`, and those of classes written in C, if they are set."""
     return {
         name: value

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from types import MemberDescriptorType
-from typing import Any, Final, NewType, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, Generic, NewType, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
 import cbor2
@@ -33,7 +33,76 @@ def field_hints(kind: Any) -> dict[str, Any]:
     given = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
     with suppress(NameError):  # then attrs has resolved them, or they are not needed
         given |= get_type_hints(kind)
+    given |= implied_hints(kind)
     return {name: each for name, each in given.items() if name not in local_fields(kind)}
+
+
+def implied_hints(kind: Any) -> dict[str, Any]:
+    """Return the types of the fields whose annotations alone would be misunderstood."""
+    if field_names(kind) and not is_model(kind):
+        with suppress(NameError):
+            return _inherited_hints(kind) | _final_hints(kind)
+    return {}
+
+
+def _final_hints(kind: Any) -> dict[str, Any]:
+    """Return the types of the fields with a bare `Final`, which are those of their defaults."""
+    found = {}
+    for one in _fields(kind):
+        is_bare = str(one.type).rpartition(".")[2] == "Final"  # the annotation may be a text
+        has_default = one.default is not dataclasses.MISSING and one.default is not attrs.NOTHING
+        if is_bare and has_default and not has_factory(kind, one.name):
+            found[one.name] = type(one.default)
+    return found
+
+
+def _inherited_hints(kind: Any) -> dict[str, Any]:
+    """Return the generic fields of a class with generic bases, in terms of its own variables."""
+    bases = dict(_generic_bases(kind, {}))
+    if not any(bases.values()):
+        return {}
+    hints = get_type_hints(kind)
+    return {
+        name: filled(hints[name], bases.get(base, {}))
+        for base in reversed(kind.__mro__)
+        for name in inspect.get_annotations(base)
+        if name in (field_names(kind) or ()) and _has_variables(hints[name])
+    }
+
+
+def _has_variables(hint: Any) -> bool:
+    variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+    return isinstance(hint, TypeVar) or bool(variables)
+
+
+def _fields(kind: Any) -> Any:
+    return attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+
+
+def _generic_bases(kind: Any, held: Mapping[Any, Any]) -> Iterator[tuple[type, dict[Any, Any]]]:
+    """Yield the generic base classes, each with the types that its variables stand for."""
+    for base in vars(kind).get("__orig_bases__", kind.__bases__):
+        origin = get_origin(base) or base
+        if isinstance(origin, type) and Generic in origin.__mro__[1:]:
+            arguments = (filled(each, held) for each in get_args(base))
+            own = dict(zip(getattr(origin, "__parameters__", ()), arguments, strict=False))
+            yield origin, own
+            yield from _generic_bases(origin, own)
+
+
+def field_hint(annotation: Any, name: str) -> Any:
+    """Return the type of a field of a class that may have type arguments."""
+    kind = get_origin(annotation) or annotation
+    held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
+    return filled(field_hints(kind).get(name, Any), held)
+
+
+def frozen_without_init(kind: Any) -> list[str]:
+    """Return the fields of a frozen class that have `init=False`, so that nothing can set them."""
+    names = [
+        one.name for one in _fields(kind) if not one.init and one.name not in local_fields(kind)
+    ]
+    return names if names and is_frozen(kind) else []
 
 
 def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
@@ -69,7 +138,7 @@ def has_overrides(kind: Any) -> bool:
 
 def only_stores_fields(kind: Any) -> bool:
     """Return True if making a record runs none of the application's code, and sets each field."""
-    fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+    fields = _fields(kind)
     if any(getattr(one, hook, None) for one in fields for hook in ("converter", "validator")):
         return False
     if any(hasattr(kind, hook) for hook in _INIT_HOOKS) or kind.__new__ is not object.__new__:

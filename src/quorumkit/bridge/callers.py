@@ -105,12 +105,19 @@ async def _run(
         with scope:
             try:
                 result = Value(await function())
-            except Exception as error:  # noqa: BLE001 - raised where the caller waits
-                result = Error(error)
+            except BaseException as error:  # noqa: BLE001 - raised where the caller waits
+                result = _for_caller(error)
     except BaseException:
         portal.refuse(interrupted(writes=writes), reply)
         raise
     reply(result)
+
+
+def _for_caller(error: BaseException) -> Error:
+    """Return an error as a call's outcome, also `sys.exit`. Raise one that is meant for trio."""
+    if BaseExceptionGroup("", [error]).subgroup((trio.Cancelled, GeneratorExit, KeyboardInterrupt)):
+        raise error
+    return Error(error)
 
 
 class Startable(Cancellable, Protocol[T_co]):
@@ -238,8 +245,8 @@ class NextItem(Generic[T]):
             if not self._fetched:
                 try:
                     self._fetched.append(Value(await anext(self._iterator)))
-                except Exception as error:  # noqa: BLE001 - raised where the caller takes it
-                    self._fetched.append(Error(error))
+                except BaseException as error:  # noqa: BLE001 - raised where the caller takes it
+                    self._fetched.append(_for_caller(error))
 
     def take(self) -> Maybe[T] | None:
         """Return what was fetched, or `None`. Any thread may call this."""

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from http import HTTPMethod
 from types import GenericAlias
 from typing import Annotated, Any, Final, Generic, NamedTuple, NewType, TypeVar
 
@@ -19,6 +20,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
+from catalog.rpc.codec import arrived
 from quorum import ConfigError, MachineTooOld, command, register_type
 from quorum.objects.columns import LEVELS_MAX, Columns, plain_of
 from quorum.objects.conversion import Form
@@ -381,6 +383,40 @@ class Crate(Generic[T]):
     item: T
 
 
+U = TypeVar("U")
+
+
+@dataclasses.dataclass(frozen=True)
+class Renamed(Crate[U]):
+    """Has another name for the type variable of its base."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Reused(Crate[tuple[Point, ...]], Generic[T]):
+    """Gives the type variable of a base another meaning."""
+
+    label: T
+
+
+@dataclasses.dataclass(frozen=True)
+class Constants:
+    """Has the types of its defaults."""
+
+    method: Final = HTTPMethod.GET
+    sizes: Final = (1, 2)
+
+
+@dataclasses.dataclass(frozen=True)
+class Derived:
+    """Computes a field, although it is frozen."""
+
+    x: int
+    point: Point = dataclasses.field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "point", Point(self.x))
+
+
 def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
     """Return a machine with a dict of these keys, and an empty one that has a further field."""
     fields: list[Any] = [("by_key", GenericAlias(dict, (key, int)))]
@@ -402,6 +438,10 @@ def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
         (Route, Route({1})),
         (Origin, Point(1)),
         (Limits, Limits()),
+        (Constants, Constants()),
+        (Renamed[Point], Renamed(Point(1))),
+        (Reused[int], Reused((Point(1),), 2)),
+        (Derived, Derived(1)),
         (Scaled, Scaled(4)),
     ],
 )
@@ -445,6 +485,14 @@ def test_a_named_tuple_whose_items_have_changed_places_is_refused():
         two_releases(Swapped, [])[1].restore(snapshot)
 
 
+def test_a_class_that_needs_more_than_its_fields_is_refused_at_the_start():
+    """Otherwise all snapshots would fail once the state has such a value."""
+    fields = [("name", str), ("password", dataclasses.InitVar[str])]
+    kind = dataclasses.make_dataclass("Login", fields)
+    with pytest.raises(ConfigError, match="InitVar `password`"):
+        two_releases(kind, [])
+
+
 def test_keys_that_would_become_one_in_an_upgrade_are_refused():
     """No item is dropped."""
     old, new = two_releases(Worker, [Worker("a"), Worker("a")])
@@ -481,3 +529,32 @@ def test_a_damaged_column_is_refused(column):
     """No value is dropped or made up."""
     with pytest.raises(ValueError, match="column"):
         Columns(list[int]).unpack(column)
+
+
+def test_a_record_in_the_field_of_a_generic_base_can_gain_a_field():
+    """Otherwise the releases would seem to differ, and the older one could not read a snapshot."""
+
+    def release(*added: Any) -> Replicated[Any]:
+        job = dataclasses.make_dataclass("Job", [("number", int), *added])
+        crate: Any = Crate
+        kind = dataclasses.make_dataclass(
+            "Jobs", [], bases=(crate[job],), frozen=True, namespace={"clear": Jobs.clear}
+        )
+        return Replicated(kind(job(1)))
+
+    old, new = release(), release(("added", int, 0))
+    for machine in old, new:
+        machine.schema = SchemaInForce(encode_schemas(old.schemas), machine.schemas)
+    assert old.state_digest() == new.state_digest()
+    old.restore(new.snapshot())
+    assert old.state.item.number == 1
+
+
+def test_the_rows_of_catalog_have_the_same_implied_types():
+    """They are read without the constructor, by other hooks."""
+
+    @attrs.frozen
+    class Row:
+        method: Final = HTTPMethod.GET
+
+    assert arrived(Row(), Row, "row").method is HTTPMethod.GET

@@ -74,8 +74,15 @@ class Notes:
     def item(self, position: int) -> int:
         return self.numbers[position]
 
+    def leave(self) -> None:
+        sys.exit(2)
+
     def filler(self, size: int) -> bytes:
         return bytes(size)
+
+
+class NotesInThread(Notes):
+    in_thread = True
 
 
 class Other:
@@ -400,13 +407,23 @@ def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
             assert notes.read(Notes.all) == [2]
 
 
-@pytest.mark.parametrize("method", ["read", "peek"])
-def test_a_query_that_exits_reaches_only_its_own_thread(method):
+@pytest.mark.parametrize("method", ["read", "peek", "watch"])
+@pytest.mark.parametrize("kind", [Notes, NotesInThread])
+def test_a_query_that_exits_reaches_only_its_own_thread(kind, method):
     """It runs in the trio thread, which all replicas of the process share."""
-    with blocking.open_replica("a", Notes(), **parts()[1]) as notes, blocking.fail_after(30):
+    with blocking.open_replica("a", kind(), **parts()[1]) as notes, blocking.fail_after(30):
+        ask = getattr(notes, "look" if method == "peek" and kind is NotesInThread else method)
         with pytest.raises(SystemExit):
-            getattr(notes, method)(lambda _: sys.exit())
+            next(ask(Notes.leave))
         assert notes.do(Notes.add, 1) == 1
+
+
+async def test_a_clients_query_that_exits_fails_alone():
+    """Otherwise the client would repeat it until it has stopped all servers."""
+    async with opened("client") as (notes, _):
+        failed, answer = await together((notes.read, Notes.leave), (notes.read, Notes.all))
+        assert isinstance(failed, quorum.CommandFailed)
+        assert (str(failed), answer) == ("SystemExit: 2", [])
 
 
 def test_the_calls_of_a_database_get_different_random_numbers():

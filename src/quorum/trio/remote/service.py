@@ -305,7 +305,9 @@ class Service:
         def ask(state: Any) -> bytes:
             try:
                 result = query.method(part_of(state, path), **arguments)
-            except Exception as error:
+            except KeyboardInterrupt:
+                raise
+            except BaseException as error:  # with `sys.exit` a client would stop server by server
                 reason = f"{type(error).__name__}: {error}"
                 raise CommandFailed(reason, details=details_of(error)) from error
             return dumps_with_tuples(query.plain_result(result))
