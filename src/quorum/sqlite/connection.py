@@ -1,7 +1,7 @@
 """The connections that an application's methods get as `self.db`, and the one for queries.
 
 A connection serves many calls, so nothing that one call opens or sets may outlive it. Cursors are
-closed at its end. Settings are refused, except in `Database.prepare_connection`.
+closed at its end. Settings are refused; see `quorum.sqlite.preparation` for the exceptions.
 """
 
 from __future__ import annotations
@@ -11,13 +11,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final
 from weakref import WeakSet
 
-from quorum.errors import ConfigError
-
-Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
-"""See `Database.prepare_connection`."""
+from quorum.sqlite.preparation import Prepare, call_prepare
 
 STEPS_MAX: Final = 200_000_000
 """Steps of SQLite's virtual machine, some seconds, after which a command's statement fails."""
@@ -34,39 +31,12 @@ DESCRIBING_PRAGMAS: Final = frozenset(
 )
 """Pragmas whose argument names a table or an index. They set nothing."""
 
-_FILE_PRAGMAS: Final = frozenset(
-    {"journal_mode", "locking_mode", "synchronous", "auto_vacuum", "query_only", "optimize"}
-    | {"max_page_count"}  # its error is that of a full disk, which would stop all servers
-)
-"""Pragmas that applications set on each connection, but that are ours to choose."""
-
 _SETTERS: Final = (
     *("create_function", "create_aggregate", "create_window_function", "create_collation"),
-    *("set_trace_callback", "setlimit", "setconfig"),
+    *("set_authorizer", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
     *("enable_load_extension", "load_extension", "deserialize", "interrupt", "close"),
 )
-_OUTLIVES: Final = "would outlive this call: make settings in `prepare_connection`"
-
-
-def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> None:
-    """Let the application prepare a connection, but not decide how and where data is stored."""
-
-    def authorize(action: int, name: str | None, *_: object) -> int:
-        if action == sqlite3.SQLITE_PRAGMA and (name or "").lower() in _FILE_PRAGMAS:
-            return sqlite3.SQLITE_IGNORE
-        return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_ATTACH else sqlite3.SQLITE_OK
-
-    sqlite3.Connection.set_authorizer(db, authorize)
-    try:
-        prepare(db)
-    except sqlite3.DatabaseError as error:
-        if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_AUTH:
-            raise
-        raise ConfigError(
-            "`prepare_connection` attaches a database, which would not be replicated: move its "
-            "tables into this one"
-        ) from error
-    sqlite3.Connection.set_authorizer(db, None)
+_OUTLIVES: Final = "would outlive this call: see what `prepare_connection` may set"
 
 
 def watched(method: Callable[..., Any]) -> Any:
@@ -117,15 +87,13 @@ class Connection(sqlite3.Connection, ABC):
             on_error.callback(self.dispose)
             self._set_up(prepare)
             on_error.pop_all()
-        self._factories = self.row_factory, self.text_factory
-        self.row_factory, self.text_factory = None, str
         super().set_progress_handler(self._must_stop, PROGRESS_STEPS)
         super().set_authorizer(self._authorize)
         self._is_trusted = False
 
     def _set_up(self, prepare: Prepare) -> None:
         self._own.execute("PRAGMA temp_store = MEMORY")  # only the data directory may be writable
-        call_prepare(prepare, self)
+        self._row_factory = call_prepare(prepare, self)
 
     # For the application.
 
@@ -147,14 +115,6 @@ class Connection(sqlite3.Connection, ABC):
     def executescript(self, script: str, /) -> Cursor:
         """See `Cursor.executescript`."""
         return self.cursor().executescript(script)
-
-    def set_authorizer(self, *_args: Any, **_kwargs: Any) -> NoReturn:
-        """Refuse a callback of which a connection has only one, because ours would replace it."""
-        raise sqlite3.NotSupportedError(
-            "a Database needs the authorizer and the progress handler itself: set neither"
-        )
-
-    set_progress_handler = set_authorizer
 
     def _refuse_mode(self, _: object) -> None:
         raise sqlite3.NotSupportedError("the mode cannot be set: each call is one transaction")
@@ -179,7 +139,7 @@ class Connection(sqlite3.Connection, ABC):
 
     def _begin_call(self) -> None:
         self._in_call = True
-        self.row_factory, self.text_factory = self._factories
+        self.row_factory, self.text_factory = self._row_factory, str
 
     def _end_call(self) -> None:
         self._in_call, self.row_factory, self.text_factory = False, None, str

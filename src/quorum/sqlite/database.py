@@ -10,6 +10,7 @@ from quorum.objects.commands import command
 from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite.calls import Calls, bound
 from quorum.sqlite.machine import DatabaseMachine
+from quorum.sqlite.preparation import call_prepare
 
 
 class Database:
@@ -39,8 +40,8 @@ class Database:
         """Prepare each new connection: create functions and collations, or load extensions.
 
         Override this. Functions must be deterministic, and equal on all servers. It may also set
-        `row_factory`, and pragmas such as `cache_size`. It must not read or write tables. Pragmas
-        about the file, such as `journal_mode` and `synchronous`, are ignored.
+        `row_factory`, a trace callback, and the pragmas `cache_size` and `temp_store`. Anything
+        else, such as another pragma or the use of a table, raises `ConfigError` at the start.
         """
 
     @command(name="_quorum_pause")
@@ -72,7 +73,7 @@ class Database:
     def __deepcopy__(self, _: object) -> Self:
         """Return an object with a copy of the database in memory, as `Cluster.settle` does."""
         copy = _Copy(":memory:", check_same_thread=False)
-        self.prepare_connection(copy)
+        copy.row_factory = call_prepare(self.prepare_connection, copy)
         sqlite3.Connection.backup(self.db, copy)
         return bound(self, db=copy)
 

@@ -35,7 +35,7 @@ _RTREE: Final = re.compile(r"(?i)using(rtree|geopoly)")
 def content(reader: Reader, opened: AbstractContextManager[Any]) -> Iterator[bytes]:
     """Yield the definitions, and the sum of each table's hashed rows; then close `opened`."""
     with opened:
-        reader.row_factory, reader.text_factory = None, str
+        reader.row_factory = None
         rows = reader.run("SELECT name, sql FROM sqlite_schema ORDER BY name, type")
         definitions = [(name, _plain(sql)) for name, sql in rows if not _LOCAL.fullmatch(name)]
         rtrees = {name for name, sql in definitions if _RTREE.search(sql)}

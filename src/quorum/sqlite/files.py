@@ -25,7 +25,8 @@ from typing import Final
 import trio
 
 from quorum.errors import Stopped
-from quorum.sqlite.connection import QUERY_STEPS_MAX, Prepare, Reader, call_prepare, quoted
+from quorum.sqlite.connection import QUERY_STEPS_MAX, Reader, quoted
+from quorum.sqlite.preparation import Prepare, call_prepare
 from quorum.sqlite.writer import Writer
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import SNAPSHOT_SYNC_BYTES
@@ -241,7 +242,6 @@ class Files:
             reader.backup(copy, pages=SNAPSHOT_SYNC_BYTES // page_bytes, progress=after_step)
             # `PRAGMA quick_check` would read backwards, which takes minutes without a warm cache.
             call_prepare(self._prepare, copy)
-            copy.row_factory, copy.text_factory = None, str
             copy.execute("PRAGMA cell_size_check = ON")
             for table, kind in copy.execute(TABLES).fetchall():
                 _check_cancelled()

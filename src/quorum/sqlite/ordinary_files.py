@@ -10,9 +10,9 @@ from tempfile import TemporaryDirectory
 
 from quorum.core.messages import Members, SnapshotMark
 from quorum.errors import ConfigError, StorageError
-from quorum.sqlite.connection import call_prepare
 from quorum.sqlite.database import Database
 from quorum.sqlite.machine import VERSION_QUERY, create_state_table
+from quorum.sqlite.preparation import call_prepare
 from quorum.sqlite.rules import ROWID_RESERVED, check_foreign_keys, last_rowid_query, schema_problem
 from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import RealDisk
@@ -95,7 +95,6 @@ def _copy_compactly(file: Path, copy: Path, kind: type[Database]) -> None:
     with closing(sqlite3.Connection(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as db:
         call_prepare(kind.prepare_connection, db)
         db.execute("PRAGMA temp_store = MEMORY")
-        db.row_factory = None
         if db.execute("PRAGMA auto_vacuum").fetchall() == [(0,)]:
             db.execute("PRAGMA auto_vacuum = FULL")  # this changes only the copy
         db.execute("VACUUM INTO ?", (str(copy),))
@@ -105,7 +104,6 @@ def _adopt(path: Path, kind: type[Database]) -> int:
     """Check that a file keeps the rules of a `Database`, add our table, and return its version."""
     with closing(sqlite3.Connection(path)) as db:
         call_prepare(kind.prepare_connection, db)
-        db.row_factory, db.text_factory = None, str
         definitions = db.execute("SELECT sql FROM sqlite_schema WHERE type = 'table'").fetchall()
         if problem := schema_problem([sql for (sql,) in definitions], set()):
             raise sqlite3.NotSupportedError(problem)

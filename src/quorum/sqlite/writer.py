@@ -32,11 +32,11 @@ from quorum.sqlite.connection import (
     STEPS_MAX,
     Connection,
     Cursor,
-    Prepare,
     too_many_steps,
     watched,
 )
 from quorum.sqlite.functions import Functions
+from quorum.sqlite.preparation import Prepare
 from quorum.sqlite.rules import (
     ROWID_MAX,
     ROWID_RESERVED,
@@ -47,9 +47,6 @@ from quorum.sqlite.rules import (
 )
 
 _ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
-
-_LENGTH_MAX: Final = 2**31 - 1
-"""Bytes of a value or a row. SQLite lowers this to the most that its build allows."""
 
 _FINAL_ONLY_ALONE: Final = frozenset(
     {sqlite3.SQLITE_ABORT_ROLLBACK, sqlite3.SQLITE_CORRUPT_VTAB, sqlite3.SQLITE_FULL}
@@ -135,9 +132,6 @@ class Writer(Connection):
             self.run("PRAGMA auto_vacuum = FULL")  # so no file, and no copy, has free pages
         self.run("PRAGMA secure_delete = FAST")
         super()._set_up(prepare)
-        # The application's limit holds only in its calls: our rows have the results of many.
-        self._length_max = self._limit_length(_LENGTH_MAX)
-        ((self._legacy_alter_table,),) = self.run("PRAGMA legacy_alter_table")
         self._functions.register(self)
 
     # For the application.
@@ -214,7 +208,7 @@ class Writer(Connection):
 
     def reset_pragmas(self) -> None:
         """Undo what a migration has set, so that this connection is like a new one."""
-        self.run(f"PRAGMA legacy_alter_table = {self._legacy_alter_table}")
+        self.run("PRAGMA legacy_alter_table = OFF")
 
     def stopped_at_limit(self, error: Exception) -> bool:
         """Return whether this error only tells that the command has taken too many steps."""
@@ -240,12 +234,10 @@ class Writer(Connection):
         self._running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
         self._dropped.clear()
         self.run("SAVEPOINT quorum_command")
-        self._limit_length(self._length_max)
         self._begin_call()
 
     def _end(self) -> str:
         self._end_call()
-        self._limit_length(_LENGTH_MAX)
         self._running = None
         if self.fault is not None:
             raise self.fault
@@ -259,10 +251,6 @@ class Writer(Connection):
             asked = self._functions.asked_for_now
             return self.problem or schema_problem([sql or "" for (sql,) in definitions], asked)
         return self.problem
-
-    def _limit_length(self, size: int) -> int:
-        """Set the limit for the bytes of a value or a row, and return the earlier one."""
-        return sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_LENGTH, size)
 
     def _check_rowids(self) -> None:
         ((version,),) = self.run("PRAGMA schema_version")

@@ -11,8 +11,7 @@ import cbor2
 import pytest
 import trio
 
-from quorum import CommandFailed, ConfigError, Failed, command, encode, migration
-from quorum.machine.state_machine import switch_version
+from quorum import ConfigError, Failed, command, encode, migration
 from quorum.sqlite import calls, connection, import_file, writer
 from quorum.testing import open_cluster
 from tests.quorum.sqlite.shop import ADD, ENDLESS, Shop, apply, names, run, select, start
@@ -188,73 +187,47 @@ def preparing(step: Any) -> Any:
     return Prepared
 
 
+REFUSED_USES = ("authorizer", "progress", "limit", "isolation", "factory", "close")
+
+
 @pytest.mark.parametrize(
-    "pragma", ["journal_mode = WAL", "journal_mode = DELETE", "locking_mode = EXCLUSIVE"]
+    "step",
+    [
+        *("PRAGMA journal_mode = DELETE", "PRAGMA locking_mode = EXCLUSIVE"),
+        *("PRAGMA max_page_count = 20", "PRAGMA legacy_alter_table = ON", "PRAGMA of_tomorrow"),
+        *("ATTACH ':memory:' AS other", "CREATE TEMP VIEW v AS SELECT 1", "CREATE TABLE t (a)"),
+        *("BEGIN", "SELECT name FROM sqlite_schema"),
+        *(pytest.param(USES[how], id=how) for how in REFUSED_USES),
+    ],
 )
-def test_the_usual_settings_of_an_application_do_not_change_how_the_file_is_kept(tmp_path, pragma):
-    """They would make the import fail, or lock the queries out."""
-    kind = preparing(f"PRAGMA {pragma}")
+def test_a_preparation_that_is_not_known_to_be_safe_is_refused_at_the_start(tmp_path, step):
+    """Such settings would stop all servers later, or make them differ."""
+    with pytest.raises(ConfigError, match="`prepare_connection` must not use"):
+        start(tmp_path, preparing(step))
     with closing(sqlite3.connect(tmp_path / "app.sqlite")) as db:
         db.executescript(Shop.schema)
-    import_file(tmp_path / "app.sqlite", tmp_path / "backup", kind)
-    machine = start(kind=kind)
+    with pytest.raises(ConfigError, match="`prepare_connection` must not use"):
+        import_file(tmp_path / "app.sqlite", tmp_path / "backup", preparing(step))
+
+
+def test_a_preparation_may_choose_the_use_of_memory_and_call_functions():
+    """Some extensions are set up by a `SELECT`."""
+    script = "PRAGMA cache_size = 77; PRAGMA TEMP_STORE = FILE; SELECT abs(1)"
+    machine = start(kind=preparing(script))
     apply(machine, 1, run(ADD("a")))
     machine.restore(machine.snapshot())
-    assert ["a"] == names(machine)
+    assert [[77, 1]] == select(machine, "SELECT * FROM pragma_cache_size, pragma_temp_store")
 
 
-def test_a_limit_of_pages_stops_no_server():
-    """Each server would take it for its full disk, also after a restart."""
-    machine = start(kind=preparing("PRAGMA max_page_count = 20"))
-    apply(machine, 1, run("INSERT INTO codes VALUES (zeroblob(200000))"))
-    assert [[1]] == select(machine, "SELECT count(*) FROM codes")
+def test_no_command_loads_an_extension():
+    """It would stay on this connection, but not on that of a server that restarts."""
 
+    def enable(db: sqlite3.Connection) -> None:
+        if hasattr(db, "enable_load_extension"):
+            db.enable_load_extension(True)
 
-async def test_a_limit_of_length_holds_for_commands_and_stops_no_server(autojump_clock):
-    """The row of a session is longer, because it has whole results."""
-    kind = preparing(lambda db: db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 10_000))
-    async with open_cluster(kind) as cluster:
-        shop = cluster.replicas["n1"]
-        assert [[bytes(6000)] * 2] == await shop.do(
-            Shop.run, ["SELECT zeroblob(6e3), zeroblob(6e3)"]
-        )
-        with pytest.raises(CommandFailed, match="too big"):
-            await shop.do(Shop.add, "a" * 10_001)
-
-
-def test_a_factory_for_texts_is_only_for_the_application():
-    """Our own statements, some of which run during a call, still get strings."""
-    machine = start(kind=preparing(USES["factory"]))
-    (result,) = apply(machine, 1, run("SELECT 'a'"))
-    assert [[b"a"]] == cbor2.loads(result)
-
-
-@pytest.mark.parametrize("how", ["authorizer", "progress"])
-def test_a_callback_that_would_be_replaced_is_refused(tmp_path, how):
-    """An application must not rely on it."""
-    with pytest.raises(sqlite3.NotSupportedError, match="set neither"):
-        start(tmp_path, preparing(USES[how]))
-
-
-def test_a_rehearsal_keeps_the_pragmas_of_the_application():
-    """Else the leader would migrate in another way than its followers."""
-
-    class Renaming(preparing("PRAGMA legacy_alter_table = ON")):  # type: ignore[misc]
-        @migration(2)
-        def rename(self) -> None:
-            self.db.execute("ALTER TABLE items RENAME TO goods")
-
-    machine, view = start(kind=Renaming), "CREATE VIEW v AS SELECT * FROM items"
-    apply(machine, 1, run(view))
-    machine.rehearsal(2)()
-    switch_version(machine, 1, 2, 2)
-    assert [[view]] == select(machine, "SELECT sql FROM sqlite_schema WHERE name = 'v'")
-
-
-def test_no_database_can_be_attached_beforehand(tmp_path):
-    """Commands could write to it, and no snapshot would have those rows."""
-    with pytest.raises(ConfigError, match="would not be replicated"):
-        start(tmp_path, preparing("ATTACH ':memory:' AS other"))
+    (result,) = apply(start(kind=preparing(enable)), 1, run("SELECT load_extension('missing')"))
+    assert result.reason.endswith(("not authorized", "no such function: load_extension"))
 
 
 async def test_only_the_leader_sets_the_time_back(autojump_clock, monkeypatch, caplog):

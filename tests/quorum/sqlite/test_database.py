@@ -199,7 +199,7 @@ def test_a_restart_keeps_the_version_and_the_recorded_schema_of_the_commands(tmp
 @pytest.mark.parametrize("catch", [False, True])
 def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, monkeypatch, catch):
     """The machine raises, so its server stops. Nothing of the command is committed."""
-    monkeypatch.setattr("quorum.sqlite.connection._FILE_PRAGMAS", ())  # so the limit below holds
+    monkeypatch.setattr("quorum.sqlite.preparation._PRAGMAS", {"max_page_count"})
 
     class Small(Shop):
         @classmethod

@@ -1,0 +1,79 @@
+"""The closed list of what `Database.prepare_connection` may do.
+
+Any other setting could stop all servers or make them differ: a limit of pages looks like a full
+disk, and an attached or temporary table is in no snapshot.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from quorum.errors import ConfigError
+
+Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
+"""See `Database.prepare_connection`."""
+
+_METHODS: Final = frozenset(
+    {"create_function", "create_aggregate", "create_window_function", "create_collation"}
+    | {"enable_load_extension", "load_extension", "set_trace_callback"}
+    | {"cursor", "execute", "executescript"}
+)
+_PRAGMAS: Final = frozenset({"cache_size", "temp_store"})
+"""These decide only how much memory is used."""
+
+_CALLS: Final = frozenset({sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION})
+"""The actions of a `SELECT` without tables, by which some extensions are set up."""
+
+
+def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> Any:
+    """Let the application prepare a connection, and return the row factory for its calls."""
+    refused: list[str] = []
+
+    def authorize(action: int, name: str | None, *_: object) -> int:
+        is_pragma = action == sqlite3.SQLITE_PRAGMA
+        if action in _CALLS or (is_pragma and (name or "").lower() in _PRAGMAS):
+            return sqlite3.SQLITE_OK
+        refused.append(f"PRAGMA {name}" if is_pragma else "tables, other databases or transactions")
+        return sqlite3.SQLITE_DENY
+
+    restricted: Any = _Restricted(db)
+    sqlite3.Connection.set_authorizer(db, authorize)
+    try:
+        prepare(restricted)
+    except sqlite3.Error as error:
+        if refused:
+            raise _refusal(refused[-1]) from error
+        raise
+    sqlite3.Connection.set_authorizer(db, None)
+    if hasattr(sqlite3.Connection, "enable_load_extension"):  # that depends on the build of Python
+        sqlite3.Connection.enable_load_extension(db, False)
+    return restricted.row_factory
+
+
+class _Restricted:
+    """Stands in for a connection. It has only the listed methods, and `row_factory`."""
+
+    row_factory = None
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        vars(self).update((name, getattr(db, name)) for name in _METHODS if hasattr(db, name))
+
+    def __getattr__(self, name: str) -> Any:
+        if hasattr(sqlite3.Connection, name):
+            raise _refusal(f"db.{name}")
+        raise AttributeError(f"the sqlite3.Connection of this Python has no attribute {name!r}")
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name != "row_factory":
+            raise _refusal(f"db.{name}")
+        vars(self)[name] = value
+
+
+def _refusal(what: str) -> ConfigError:
+    return ConfigError(
+        f"`prepare_connection` must not use {what}: remove that. It may create functions and "
+        f"collations, load extensions, and set row_factory, a trace callback, PRAGMA cache_size "
+        f"and PRAGMA temp_store. The server makes all other settings, and enforces foreign keys"
+    )
