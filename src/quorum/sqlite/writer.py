@@ -178,12 +178,15 @@ class Writer(Connection):
             self.must_be_alone, problem = True, f"a virtual table cannot save its changes: {error}"
         if self._has_analyzed:
             self._reload_statistics()
+        if problem or not keep:
+            self._update_rowid_query()  # before another change gets the version that was undone
         return problem
 
     def roll_back(self) -> None:
         """Undo the open transaction, if there is one."""
         if self.in_transaction:
             self.run("ROLLBACK")
+        self._rowid_query = (-1, "")
         self._reload_statistics()
 
     @contextmanager
@@ -252,10 +255,13 @@ class Writer(Connection):
             return self.problem or schema_problem([sql or "" for (sql,) in definitions], asked)
         return self.problem
 
-    def _check_rowids(self) -> None:
+    def _update_rowid_query(self) -> None:
         ((version,),) = self.run("PRAGMA schema_version")
         if version != self._rowid_query[0]:
             self._rowid_query = version, last_rowid_query(self.run)
+
+    def _check_rowids(self) -> None:
+        self._update_rowid_query()
         if self.run(self._rowid_query[1]):
             self.problem = ROWID_RESERVED
 

@@ -216,6 +216,15 @@ def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, monke
     machine.close()
 
 
+@pytest.mark.parametrize("conflict", ["ABORT", "ROLLBACK"])
+def test_a_table_that_was_undone_stops_no_server(conflict):
+    """The next change of the schema gets the same version as the one that created the table."""
+    failing = run("CREATE TABLE t (a NOT NULL)", f"INSERT OR {conflict} INTO t VALUES (NULL)")
+    machine = start()
+    apply(machine, 1, failing, run("CREATE INDEX i ON items (name)"), run(ADD("a")))
+    assert ["a"] == names(machine)
+
+
 def test_a_table_that_a_command_locks_itself_stops_no_server():
     """SQLite reports this like a lock of another process, but all servers have the error."""
 
