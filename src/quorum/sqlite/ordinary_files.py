@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Final
 
 from quorum.core.messages import Members, SnapshotMark
 from quorum.errors import ConfigError, StorageError
@@ -18,6 +19,8 @@ from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import Draft
 from quorum.trio.backup_file import open_backup
+
+_UNFINISHED: Final = "a crash has left a transaction unfinished: read the file once with sqlite3"
 
 
 def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Database) -> None:
@@ -43,7 +46,9 @@ def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Dat
             _copy_compactly(Path(file), copy, kind)
             version = _adopt(copy, kind)
         except sqlite3.Error as error:
-            raise ConfigError(f"{file} cannot be imported, nothing was written: {error}") from error
+            code = getattr(error, "sqlite_errorcode", None)
+            why = _UNFINISHED if code == sqlite3.SQLITE_READONLY_ROLLBACK else error
+            raise ConfigError(f"{file} cannot be imported, nothing was written: {why}") from error
         mark = SnapshotMark(index=1, term=1, members=Members(voters=("imported",)), version=version)
         draft = Draft(RealDisk(), backup.with_name(f"{backup.name}.new"), mark, sync=True)
         try:
@@ -85,19 +90,27 @@ def export_file(backup: str | Path, file: str | Path) -> None:
 @contextmanager
 def _scratch_file(result: Path) -> Iterator[Path]:
     """Yield a name in a temporary folder beside a result, which is never overwritten."""
-    if result.exists():
-        raise FileExistsError(f"{result} exists, and was not changed: choose another name")
+    for suffix in ("", "-wal", "-journal"):  # SQLite would apply these to the new file
+        if (path := Path(f"{result}{suffix}")).exists():
+            raise FileExistsError(f"{path} exists, and nothing was written: choose another name")
     with TemporaryDirectory(dir=result.parent) as folder:
         yield Path(folder, "database")
 
 
 def _copy_compactly(file: Path, copy: Path, kind: type[Database]) -> None:
-    with closing(sqlite3.Connection(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as db:
+    """Copy the pages first: `VACUUM` of a read-only file renumbers the rows of some tables."""
+    pages = copy.with_name("pages")
+    with closing(sqlite3.Connection(pages, isolation_level=None)) as db:
+        with closing(sqlite3.Connection(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as source:
+            source.execute("BEGIN")  # else `backup` would wait for a lock for ever
+            if not source.execute("SELECT 1 FROM sqlite_schema").fetchall():
+                raise sqlite3.NotSupportedError("it has no tables")
+            source.backup(db)
         call_prepare(kind.prepare_connection, db)
-        db.execute("PRAGMA temp_store = MEMORY")
-        if db.execute("PRAGMA auto_vacuum").fetchall() == [(0,)]:
-            db.execute("PRAGMA auto_vacuum = FULL")  # this changes only the copy
+        db.executescript("PRAGMA temp_store = MEMORY; PRAGMA auto_vacuum = FULL")
+        db.execute("REINDEX")  # a missing entry would stop all servers when its row is deleted
         db.execute("VACUUM INTO ?", (str(copy),))
+    pages.unlink()
 
 
 def _adopt(path: Path, kind: type[Database]) -> int:
@@ -110,7 +123,6 @@ def _adopt(path: Path, kind: type[Database]) -> int:
         if db.execute(last_rowid_query(lambda sql: db.execute(sql).fetchall())).fetchall():
             raise sqlite3.NotSupportedError(ROWID_RESERVED)
         check_foreign_keys(db.execute("PRAGMA foreign_key_check").fetchmany(1))
-        db.execute("PRAGMA auto_vacuum = FULL")  # it may have been incremental
         version = _version_of(db)
         db.executescript("DROP TABLE IF EXISTS quorum_state; DROP VIEW IF EXISTS quorum_version")
         create_state_table(lambda sql, *values: db.execute(sql, values), None, version)

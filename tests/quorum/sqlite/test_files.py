@@ -27,7 +27,8 @@ from quorum.backup import restore
 from quorum.cli.app import main
 from quorum.sqlite import export_file, files, import_file
 from quorum.testing import open_cluster
-from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, start, start_cluster
+from quorum.trio.backup_file import open_backup
+from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, select, start, start_cluster
 
 FILL = """
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})
@@ -256,6 +257,7 @@ async def test_a_file_that_moves_in_again_is_not_migrated_again(nursery, tmp_pat
     [
         ("CREATE TABLE t (a REFERENCES items); INSERT INTO t VALUES (5)", "row 1 of t"),
         ("CREATE TABLE t (a REFERENCES items DEFERRABLE INITIALLY DEFERRED)", "DEFERRED"),
+        ("DROP TABLE items; DROP TABLE codes", "no tables"),
     ],
 )
 def test_a_file_that_breaks_a_rule_is_not_imported(tmp_path, script, reason):
@@ -264,3 +266,52 @@ def test_a_file_that_breaks_a_rule_is_not_imported(tmp_path, script, reason):
     with pytest.raises(ConfigError, match=reason):
         import_file(source, tmp_path / "backup")
     assert [source] == list(tmp_path.iterdir())
+
+
+def imported(file: Path):
+    """Return a machine with the tables of an ordinary file."""
+    import_file(file, file.with_name("backup"))
+    machine = start()
+    with open_backup(file.with_name("backup")) as (_, chunks):
+        machine.restore(b"".join(chunks))
+    return machine
+
+
+@pytest.mark.parametrize("columns", ["a CHECK (a > 0)", "a CHECK (a > 0), b AS (a)"])
+@pytest.mark.parametrize("setting", ["auto_vacuum = INCREMENTAL", "journal_mode = WAL"])
+def test_a_table_with_a_check_is_imported_with_its_row_ids(tmp_path, columns, setting):
+    """A full-text index may refer to them."""
+    script = f"CREATE TABLE t ({columns}); INSERT INTO t (rowid, a) VALUES (9, 1)"
+    machine = imported(ordinary(tmp_path / "app.sqlite", f"PRAGMA {setting}; VACUUM; {script}"))
+    assert [[9, 1]] == select(machine, "SELECT t.rowid, auto_vacuum FROM t, pragma_auto_vacuum")
+
+
+def test_an_index_that_is_out_of_step_is_repaired_by_the_import(tmp_path):
+    """Queries would miss the row, and its deletion would stop all servers."""
+    script = f"""
+        {ADD("a")}; CREATE INDEX i ON items (id); PRAGMA writable_schema = ON;
+        UPDATE sqlite_schema SET sql = 'CREATE INDEX i ON items (name)' WHERE name = 'i'
+    """
+    machine = imported(ordinary(tmp_path / "app.sqlite", script))
+    assert [[1]] == select(machine, "SELECT id FROM items WHERE name = 'a'")
+    apply(machine, 2, run("DELETE FROM items WHERE id = 1"))
+    assert [] == names(machine)
+
+
+def test_the_import_of_a_file_whose_application_has_crashed_says_what_to_do(tmp_path):
+    """SQLite only reports an attempt to write to a read-only database."""
+    with closing(sqlite3.connect(ordinary(tmp_path / "app", ""))) as db:
+        db.executescript(f"PRAGMA cache_size = 1; BEGIN; {FILL(500)}")
+        for suffix in ("", "-journal"):
+            (tmp_path / f"crashed{suffix}").write_bytes((tmp_path / f"app{suffix}").read_bytes())
+    with pytest.raises(ConfigError, match="read the file once"):
+        import_file(tmp_path / "crashed", tmp_path / "backup")
+
+
+@pytest.mark.parametrize("suffix", ["-wal", "-journal"])
+def test_no_file_is_exported_beside_the_log_of_an_earlier_one(tmp_path, suffix):
+    """SQLite would put the old pages into the new file."""
+    import_file(ordinary(tmp_path / "app.sqlite", ""), tmp_path / "backup")
+    (tmp_path / f"out{suffix}").touch()
+    with pytest.raises(FileExistsError, match=f"out{suffix} exists"):
+        export_file(tmp_path / "backup", tmp_path / "out")
