@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from inspect import iscoroutine
 from logging import ERROR, WARNING
 from math import inf
+from threading import get_ident
 from typing import Any, Final, TypeAlias, overload
 
 import trio
@@ -78,7 +79,7 @@ def lead(
     """
     turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
     if not is_blocking(lock):
-        return _lead(turn, _in_task(job) if isinstance(lock, Facade) else job)
+        return _lead_in_task(turn, job) if isinstance(lock, Facade) else _lead(turn, job)
     while True:
         with _logging_errors(), turn() as token:
             _call(job, token)
@@ -119,8 +120,8 @@ def leading(
     """Take part in the election in the background, and run `job(token)` whenever elected.
 
     The block begins at once. At its end the job is cancelled and awaited, and the lock is released.
-    With asyncio and threads, `open()` and `close()` can take the place of the block. As
-    `close()` waits for the job, the job itself must not call it.
+    With asyncio and threads, `open()` and `close()` can take the place of the block. A job
+    that calls `close()` is cancelled in that call under asyncio; a thread gets a `RuntimeError`.
 
     A job that raises is logged with its traceback. Another process takes over, and this one takes
     part again after five seconds. A job that returns keeps the lock, so it runs once for each
@@ -128,8 +129,13 @@ def leading(
     """
     check_lease(lease)
     if is_blocking(lock):
-        manager = leading(lock.inner, _in_thread(job), name=name, holder=holder, lease=lease)
-        return Opening(lambda _: lock.callers.enter(manager))
+
+        def enter(itself: Opening[None]) -> Any:
+            run = _in_thread(job, awaited_by=[one for one in (itself, lock.callers.opening) if one])
+            manager = leading(lock.inner, run, name=name, holder=holder, lease=lease)
+            return lock.callers.enter(manager)
+
+        return Opening(enter)
     turn = partial(hold, lock, name=name, holder=holder, lease=lease)
     if isinstance(lock, Facade):
         return AsyncOpening(lambda _: _asyncio_task(partial(_keep_leading, turn, _in_task(job))))
@@ -143,6 +149,13 @@ async def _lead(turn: Callable[[], AbstractAsyncContextManager[Token]], job: Asy
                 await job(token)
                 return
         await _sleep(EXPIRY_MARGIN)
+
+
+async def _lead_in_task(
+    turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob
+) -> None:
+    """Lead under asyncio, where earlier cancellations of the caller must not count."""
+    await asyncio.create_task(_lead(turn, _in_task(job)))
 
 
 async def _keep_leading(
@@ -205,14 +218,17 @@ def _in_task(job: AsyncJob) -> AsyncJob:
         except asyncio.CancelledError as error:
             await _sleep(0)  # raises if this task is the one that was cancelled
             raise RuntimeError("the job has awaited something that was cancelled") from error
+        await _sleep(0)
 
     return run_and_wait
 
 
-def _in_thread(job: ThreadJob) -> AsyncJob:
+def _in_thread(job: ThreadJob, awaited_by: Sequence[Opening[Any]]) -> AsyncJob:
     """Wrap a job for trio. A cancellation ends the token, and waits for the thread."""
 
     def run(token: Token) -> None:
+        for opening in awaited_by:
+            opening.awaited_threads.add(get_ident())
         try:
             _call(job, token)
         except LeaseLost:
@@ -222,6 +238,9 @@ def _in_thread(job: ThreadJob) -> AsyncJob:
             raise
         except BaseException as error:  # `sys.exit` would end all servers of the process
             raise RuntimeError(f"the job's thread has ended with {error!r}") from error
+        finally:
+            for opening in awaited_by:
+                opening.awaited_threads.remove(get_ident())
 
     return lambda token: trio.to_thread.run_sync(run, token, limiter=trio.CapacityLimiter(1))
 

@@ -47,8 +47,8 @@ class Callers(ABC, Generic[W]):
 
     @property
     def opening(self) -> Any:
-        """The outermost context manager that these callers come from."""
-        return self._managers[0]
+        """The outermost context manager that these callers come from, if they have one."""
+        return self._managers[0] if self._managers else None
 
     def opened_by(self, manager: Sequence[object]) -> Self:
         """Return callers of the same thread that keep this context manager open, too."""

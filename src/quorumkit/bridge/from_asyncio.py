@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextvars import ContextVar
 from functools import partial, update_wrapper
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -31,6 +32,9 @@ F = TypeVar("F")
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
+
+_OWNER: ContextVar[object] = ContextVar("owner", default=None)
+"""The `AsyncOpening` that has started the current task, directly or through other tasks."""
 
 
 class AsyncioCallers(Callers["asyncio.Future[Any]"]):
@@ -200,6 +204,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         opened: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         async def hold() -> None:
+            _OWNER.set(self)
             async with self as value:
                 opened.set_result(value)
                 await self._closing.wait()
@@ -227,7 +232,8 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         try:
             await asyncio.wait([self._holder])
         finally:  # as the end of a block does, so that its files and ports are free
-            await outlast(self._holder)
+            if _OWNER.get() is not self:  # otherwise the end waits for this task
+                await outlast(self._holder)
         if is_first:
             self._holder.result()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from threading import get_ident
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -17,10 +18,12 @@ OPEN: dict[object, bool] = {}
 
 
 class Opening(AbstractContextManager[T]):
-    """A context manager for threads. Any thread may close it."""
+    """A context manager for threads. Another thread may close it."""
 
     def __init__(self, make: Callable[[Opening[T]], AbstractContextManager[T]]) -> None:
         self._manager = make(self)
+        self.awaited_threads: set[int] = set()
+        """The identifiers of the threads for which its end waits, and which so cannot close it."""
 
     def __enter__(self) -> T:
         value = self._manager.__enter__()
@@ -28,6 +31,11 @@ class Opening(AbstractContextManager[T]):
         return value
 
     def __exit__(self, *error: Any) -> bool | None:  # noqa: PYI036 - passed on as it is
+        if get_ident() in self.awaited_threads:
+            raise RuntimeError(
+                "this thread cannot close what waits for its end, so nothing was closed: "
+                "call `close` from another thread"
+            )
         return OPEN.pop(self, False) and self._manager.__exit__(*error)
 
     def open(self) -> T:

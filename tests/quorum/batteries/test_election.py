@@ -4,7 +4,7 @@ import asyncio
 import gc
 import queue
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 import trio
@@ -287,6 +287,86 @@ def test_asyncio_leads_from_open_to_close():
             assert await lock.read(Lock.is_free)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_an_asyncio_job_may_close_its_own_election(is_direct):
+    """The job is cancelled in that call, also if another task makes it on the job's behalf."""
+
+    async def main():
+        has_ended = asyncio.Event()
+
+        async def job(_token):
+            with pytest.raises(asyncio.CancelledError):
+                await (opening.close() if is_direct else asyncio.wait_for(opening.close(), 60))
+            has_ended.set()
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            opening = leading(lock, job)
+            await opening.open()
+            await asyncio.wait_for(has_ended.wait(), 60)
+            await opening.close()
+            assert await lock.read(Lock.is_free)
+
+    asyncio.run(main())
+
+
+def test_a_thread_may_not_close_what_waits_for_it():
+    """That is its election and its server. Both stay open, and another thread can close them."""
+    errors = queue.Queue()
+
+    def job(_token):
+        for one in (opening, server):
+            try:
+                one.close()
+            except RuntimeError as error:
+                errors.put(str(error))
+
+    server = blocking.open_replica("ann", Lock(), **alone())
+    lock = server.open()
+    opening = leading(lock, job)
+    with closing(server):
+        opening.open()
+        assert all("nothing was closed" in errors.get(timeout=60) for _ in range(2))
+        assert not lock.read(Lock.is_free)
+        opening.close()
+        assert lock.read(Lock.is_free)
+
+
+def test_lead_repeats_a_cancellation_that_its_job_has_swallowed():
+    """A loop around `lead` would never end. Before Python 3.12, `wait_for` can swallow one."""
+
+    async def main():
+        async def job(_token):
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            task = asyncio.create_task(lead(lock, job))
+            await asyncio.wait([task])
+            assert task.cancelled()
+
+    asyncio.run(main())
+
+
+def test_lead_survives_a_lost_lease_after_its_caller_has_handled_a_failed_task_group():
+    """The mark that this leaves on the caller is no cancellation."""
+    tokens = []
+
+    async def job(token):
+        tokens.append(token)
+        if len(tokens) == 1:
+            token.end()
+
+    async def main():
+        with suppress(ExceptionGroup):
+            await fail_in_a_task_group()
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            await lead(lock, job)
+
+    asyncio.run(main())
+    assert 2 == len(tokens)
 
 
 def test_the_token_of_a_failed_attempt_holds_no_lock():
