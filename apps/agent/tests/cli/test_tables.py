@@ -122,6 +122,20 @@ async def test_a_mistake_is_explained(run, arguments, text):
     assert text in errors
 
 
+@pytest.mark.long
+async def test_a_table_that_is_too_large_is_shown_in_parts(run):
+    """The error says how."""
+    async with open_registry() as node:
+        for number in range(34):
+            await node.do(Put(Model(str(number), "large", bytes(500_000))))
+        status, _, errors = await run(node, "table", "models")
+        _, rows, _ = await run(node, "table", "models", "--where", "team=red")
+
+    assert status != 0
+    assert "16 MiB of one answer: select fewer with --where" in errors
+    assert "ant" in rows
+
+
 async def test_top_shows_the_servers_and_the_tables(run):
     """This registry has no services and no history."""
     async with open_registry() as node:

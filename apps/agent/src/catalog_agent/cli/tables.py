@@ -18,8 +18,9 @@ from typing import Any, Final
 from attrs import asdict, evolve
 
 import catalog
+from catalog.errors import ProtocolError
 from catalog.limits import CONTROL
-from catalog.rpc.codec import PLAIN
+from catalog.rpc.codec import MESSAGE_BYTES_MAX, PLAIN
 from catalog.watch.requests import Tables, Watch
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text
@@ -81,7 +82,7 @@ async def _updates(client: catalog.Catalog, start: Watch) -> AsyncGenerator[dict
     """Yield all rows, then each change. All rows come again if the changes cannot be told."""
     request, source = start, None
     while True:
-        update = await client.ask(request)
+        update = await _ask(client, request)
         delta, items = update.delta, _for_json(update.delta.items.decoded(PLAIN))
         if delta.since is None:
             source = update.epoch, update.permissions
@@ -93,6 +94,18 @@ async def _updates(client: catalog.Catalog, start: Watch) -> AsyncGenerator[dict
             for change in items:
                 yield change
         request = evolve(start, after=delta.index)
+
+
+async def _ask(client: catalog.Catalog, request: Watch) -> Any:
+    try:
+        return await client.ask(request)
+    except ProtocolError as error:
+        if f"the limit is {MESSAGE_BYTES_MAX}" not in str(error):
+            raise
+        raise Failure(
+            f"the rows take more than the {MESSAGE_BYTES_MAX // 2**20} MiB of one answer: select "
+            f"fewer with --where INDEX=VALUE; `catalog table` lists the indexes"
+        ) from error
 
 
 def _print(update: dict[str, Any], *, as_json: bool) -> None:
