@@ -58,7 +58,10 @@ class Parts(TypedDict):
 def parse_members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
     """Return the addresses by name, from a table or a text like `n1=host:port,n2=host:port`."""
     if isinstance(value, str):
-        pairs = [part.partition("=")[::2] for part in address_list(value)]
+        pairs = [
+            (name.strip(), address.strip())
+            for name, _, address in (part.partition("=") for part in address_list(value))
+        ]
         if len(dict(pairs)) < len(pairs):
             raise ConfigError(
                 f"members is {value!r}, which repeats a name: give each server its own"
@@ -75,7 +78,7 @@ def parse_members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
 def _directory(value: str | Path) -> Path:
     if value == "":  # as from an unset variable; `Path` would take the working directory
         raise ConfigError("directory is empty, must be the path of this server's own directory")
-    return Path(value)
+    return Path(value).expanduser()
 
 
 def _check_text(_: Settings, attribute: Attribute[str], value: object) -> None:
@@ -107,7 +110,7 @@ class Settings:
         return self.members.get(self.name, "")
 
     def __attrs_post_init__(self) -> None:
-        if not self.listen:
+        if not self.listen and self.name not in self.members:
             raise ConfigError(
                 f"listen is missing, and {self.name} is not among the members "
                 f"({', '.join(self.members) or 'none'}): correct the name, or say host:port on a "

@@ -154,7 +154,9 @@ def test_errors_name_their_sources(file, monkeypatch):
     ("variable", "value", "text"),
     [
         ("QUORUM_MEMBERS", "n1=10.0.0.1:8300,n1=10.0.0.2:8300", "repeats a name"),
+        ("QUORUM_MEMBERS", "n1 =10.0.0.1:8300,n1= 10.0.0.2:8300", "repeats a name"),
         ("QUORUM_DIRECTORY", "", "directory is empty"),
+        ("QUORUM_LISTEN", "", "listen must be host:port"),
     ],
 )
 def test_a_mistake_in_a_template_starts_no_other_cluster(file, monkeypatch, variable, value, text):

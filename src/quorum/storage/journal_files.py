@@ -318,10 +318,16 @@ class JournalFiles:
             if asked.everyone:
                 _warn_members_ignored(self._layout.node, asked, stored)
             return
+        advice = (
+            "leave the members out when you restart a server, and change them by "
+            "Server.change_members"
+            if recovered.term or recovered.mark.index
+            else "this server has not stored any data or vote yet, so empty the directory if its "
+            "first start had the wrong members"
+        )
         raise AlreadyFounded(
             f"{self._layout.directory} has the state of a cluster that {_founding(founded)}; "
-            f"one that {_founding(asked)} was asked for. Nothing was changed: leave the members "
-            f"out when you restart a server, and change them by Server.change_members"
+            f"one that {_founding(asked)} was asked for. Nothing was changed: {advice}"
         )
 
     def _begin(self, recovery: Recovery) -> None:

@@ -172,7 +172,9 @@ class JournalStorage:
                 f"server, {node}; nothing was changed: correct the names, or leave the members out "
                 f"on a server that is to be added later"
             )
-        layout = Layout(Path(directory), node, cluster, sync, segment_bytes, fill_bytes)
+        # The application may change its working directory later.
+        place = Path(directory).absolute() if disk is None else Path(directory)
+        layout = Layout(place, node, cluster, sync, segment_bytes, fill_bytes)
         outline = Outline(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
         self.node, self.cluster = node, cluster

@@ -13,6 +13,7 @@ import trio
 from benchmarks.cluster import free_ports
 from quorum import Config, ConfigError, StorageError, aio, blocking, serve
 from quorum.batteries import Counter
+from quorum.errors import AlreadyFounded
 from quorum.health import check
 from quorum.storage.journal_storage import JournalStorage
 
@@ -37,6 +38,35 @@ def test_trio_asyncio_and_threads_start_the_same_server(environment):
     assert (1, 2) == (trio.run(add, serve), asyncio.run(add(aio.serve)))
     with blocking.serve(Counter()) as counter:
         assert 3 == counter.do(Counter.add, 1)
+
+
+@pytest.mark.parametrize(("directory", "place"), [("data", "first"), ("~/data", "home")])
+def test_the_directory_does_not_move_with_the_working_directory(
+    environment, tmp_path, monkeypatch, directory, place
+):
+    """The application may change that at any time, and no shell expands `~` in a setting."""
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "first").mkdir()
+    monkeypatch.chdir(tmp_path / "first")
+    with blocking.serve(Counter(), directory=directory) as counter:
+        monkeypatch.chdir(tmp_path)
+        counter.do(Counter.add, 1)
+        counter.server.take_snapshot()
+    with blocking.serve(Counter(), directory=tmp_path / place / "data") as counter:
+        assert 2 == counter.do(Counter.add, 1)
+
+
+def test_a_first_start_with_wrong_members_can_be_corrected(environment, tmp_path):
+    """Only a directory without data may be emptied."""
+    with blocking.serve(Counter(), members="ann=127.0.0.1:0,typo=127.0.0.1:1"):
+        pass
+    with pytest.raises(AlreadyFounded, match="empty the directory"):
+        blocking.serve(Counter()).open()
+    shutil.rmtree(tmp_path / "ann")
+    with blocking.serve(Counter()) as counter:
+        counter.do(Counter.add, 1)
+    with pytest.raises(AlreadyFounded, match="change them by"):
+        blocking.serve(Counter(), members="ann=127.0.0.1:0,bob=127.0.0.1:1").open()
 
 
 @pytest.mark.parametrize("setting", ["name", "directory", "members"])
