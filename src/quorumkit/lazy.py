@@ -9,7 +9,7 @@ import ast
 import sys
 from collections.abc import Callable
 from importlib import import_module
-from pathlib import Path
+from pkgutil import get_data
 from typing import Any
 
 
@@ -19,10 +19,9 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[st
     The names and their modules are those in `__init__.pyi`, which type checkers read, too:
     `from catalog.agent import Agent as Agent`.
     """
-    stub = Path(str(sys.modules[package].__file__)).with_suffix(".pyi")
     modules = {
         alias.name: str(node.module)
-        for node in ast.parse(stub.read_text(encoding="utf-8")).body
+        for node in ast.parse(_read_stub(package)).body
         if isinstance(node, ast.ImportFrom)
         for alias in node.names
     }
@@ -41,3 +40,15 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[st
         return sorted({*vars(sys.modules[package]), *modules})
 
     return load, names, sorted(modules)
+
+
+def _read_stub(package: str) -> bytes:
+    """Return the content of `__init__.pyi`, also from a ZIP file."""
+    try:
+        return get_data(package, "__init__.pyi") or b""
+    except OSError as error:
+        top = package.partition(".")[0]
+        raise ImportError(
+            f"{package} needs its file __init__.pyi at run time, and cannot read it ({error}): "
+            f"bundle all its files, for PyInstaller with `--collect-all {top}`"
+        ) from error

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib import import_module
+from zipfile import ZipFile
 
 import pytest
 
@@ -40,6 +42,20 @@ def test_every_public_name_can_be_imported(package):
     assert all(getattr(package, name) is not None for name in package.__all__)
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         getattr(package, "nonsense")  # noqa: B009 - it is not in the stub, either
+
+
+def test_a_package_in_a_zip_file_needs_its_stub(tmp_path, monkeypatch):
+    """Programs that bundle an application may leave it out, so the error says what to do."""
+    with ZipFile(tmp_path / "bundle.zip", "w") as bundle:
+        for package in ("whole", "stripped"):
+            bundle.write(rumor.__file__, f"{package}/__init__.py")
+        bundle.writestr("whole/__init__.pyi", "from rumor.config import Config as Config")
+    monkeypatch.syspath_prepend(tmp_path / "bundle.zip")
+
+    assert rumor.Config is import_module("whole").Config
+    del sys.modules["whole"]
+    with pytest.raises(ImportError, match="--collect-all stripped"):
+        import_module("stripped")
 
 
 def test_dir_lists_the_names_that_are_not_yet_imported(monkeypatch):
