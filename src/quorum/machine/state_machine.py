@@ -80,7 +80,7 @@ class StateMachine(ABC):
         an iterator of chunks, a generator for instance, which is consumed in a worker thread while
         `apply` and `restore` continue. It must not see their changes: let it hold copies, or
         references to immutable data (copy on write). Chunk boundaries do not matter. An error in it
-        stops the server, as one from here does.
+        or from here is logged: the server goes on, and its log grows until a snapshot succeeds.
         """
 
     @abstractmethod
@@ -170,7 +170,7 @@ class StateMachine(ABC):
     @property
     def has_digest(self) -> bool:
         """True if replicas are compared. Only a wrapper of another machine overrides this."""
-        return type(self).state_digest is not StateMachine.state_digest
+        return getattr(self.state_digest, "__func__", None) is not StateMachine.state_digest
 
     @property
     def digest_format(self) -> bytes:
@@ -243,6 +243,9 @@ def check_usable(machine: object) -> None:
             f"{kind}.release is {machine.release!r:.100}, must be a whole number from 0 to "
             "2**64 - 1, which servers report to their leader: give yours another name"
         )
+    for name in ("in_thread", "reads_concurrently", "confidential"):
+        if callable(getattr(machine, name)):
+            raise ConfigError(f"{kind}.{name} is a method, must be an attribute: True or False")
     if not isinstance(machine.digest_format, bytes):
         raise ConfigError(f"{kind}.digest_format is {machine.digest_format!r:.100}, must be bytes")
 
@@ -257,11 +260,29 @@ def _check_methods(machine: object, interface: type) -> None:
                 f"{where} is {method!r:.100}, must be a method as in quorum.{interface.__name__}: "
                 "define it with `def`, or give yours another name"
             )
-        if inspect.iscoroutinefunction(method):
+        if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
             raise ConfigError(
                 f"{where} is async, but a machine cannot wait: do the slow work first, then "
                 "propose a command with its result"
             )
+        if inspect.isgeneratorfunction(method) and name not in ("snapshot", "state_digest"):
+            raise ConfigError(f"{where} is a generator, so it would never run: remove its `yield`")
+        parameters = list(inspect.signature(declared).parameters)[1:]
+        if not _accepts(method, parameters):
+            raise ConfigError(
+                f"{where} cannot be called as `{name}({', '.join(parameters)})`, which a server "
+                f"does: see quorum.{interface.__name__}, or give yours another name"
+            )
+
+
+def _accepts(method: Callable[..., object], arguments: Sequence[object]) -> bool:
+    try:
+        inspect.signature(method).bind(*arguments)
+    except TypeError:
+        return False
+    except ValueError:  # it is written in C, and has no signature
+        pass
+    return True
 
 
 def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:

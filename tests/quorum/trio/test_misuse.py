@@ -76,10 +76,42 @@ class Large(Journal):
 class NeverSynced(Journal):
     """A machine on disk whose log would be compacted although it has stored nothing."""
 
-    open = export = close = Journal.snapshot
+    open = Journal.restore
+    export = close = Journal.snapshot
 
     async def sync(self, index):
         """Wait."""
+
+
+class Streaming(Journal):
+    """A machine that could never save a snapshot."""
+
+    async def snapshot(self):
+        """Yield chunks."""
+        yield b""
+
+
+class NeverRestored(Journal):
+    """A machine that would be empty after a restart."""
+
+    def restore(self, snapshot):
+        """Do nothing before the first `next`."""
+        yield
+
+
+class Moving(Journal):
+    """A machine whose `migrate` means something else: an upgrade would stop all servers."""
+
+    def migrate(self, job, host):  # type: ignore[override]
+        """Move a job."""
+
+
+class Unthreaded(Journal):
+    """A machine that defines an attribute like a method, which counts as True."""
+
+    def in_thread(self):  # type: ignore[override]
+        """Say no."""
+        return False
 
 
 class Forgetful:
@@ -101,6 +133,10 @@ class Forgetful:
         (Awaited, "the machine is the class Awaited: give an object"),
         (Awaited(), "Awaited.command is async, but a machine cannot wait"),
         (NeverSynced(), "NeverSynced.sync is async, but a machine cannot wait"),
+        (Streaming(), "Streaming.snapshot is async, but a machine cannot wait"),
+        (NeverRestored(), "NeverRestored.restore is a generator"),
+        (Moving(), r"Moving.migrate cannot be called as `migrate\(version\)`"),
+        (Unthreaded(), "Unthreaded.in_thread is a method, must be an attribute"),
         (Large(), "Large.is_large is True, must be a method"),
         (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
         (Labelled(), "Labelled.version is '1.0', must be at least 1"),
@@ -115,6 +151,18 @@ async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
             "ann", wrap(machine), storage=MemoryStorage(), links=MemoryNetwork().link("ann")
         ):
             pass
+
+
+def test_a_digest_that_is_set_on_the_object_counts():
+    """Otherwise replicas would not be compared, and nobody would know."""
+
+    class Plain(Journal):
+        state_digest = CommandMachine.state_digest
+
+    machine = Plain()
+    assert not machine.has_digest
+    vars(machine)["state_digest"] = machine.snapshot
+    assert machine.has_digest
 
 
 @pytest.mark.parametrize(
