@@ -25,8 +25,8 @@ FAILURES: Final = (
     aiohttp.ClientPayloadError,
     aiohttp.ClientResponseError,  # the answer is not HTTP
 )
-UPLOAD_ERRORS: Final = (aiohttp.ClientOSError, aiohttp.ClientConnectionError)
-"""The classes in which aiohttp wraps an exception from the body of a request."""
+UPLOAD_ERRORS: Final = (aiohttp.ClientOSError, aiohttp.ClientConnectionError, *NOT_SENT)
+"""The classes with which aiohttp reports an exception from the body of a request."""
 REPEATED_BY_SESSION: Final = (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError)
 """After these errors a session repeats an idempotent request, and thereby all its attempts. That is
 right only if the service has one instance, which may just have closed an idle connection."""
@@ -112,11 +112,13 @@ async def _attempt(
     transports: _Transports,
 ) -> aiohttp.ClientResponse | None:
     """Return the response, or `None` if another instance is to be tried."""
+    request.update_expect_continue()  # an earlier attempt has used up the wait for status 100
+    earlier = request.response
     try:
         response = await handler(request)
         await _receive_if_short(response)
     except FAILURES as error:
-        sent = not isinstance(error, NOT_SENT)
+        sent = request.response is not earlier or not isinstance(error, NOT_SENT)
         if exchange.retry_error(error, sent=sent, may_be_upload=type(error) in UPLOAD_ERRORS):
             return None
         is_repeated = request.method in IDEMPOTENT and isinstance(error, REPEATED_BY_SESSION)

@@ -35,7 +35,7 @@ class Exchange(Pick):
         self._status = 0
         """The status of the response that the caller gets; 0 until there is one."""
         name = balancer.config.key_header
-        super().__init__(balancer, headers.get(name) if name else None)
+        super().__init__(balancer, (headers.get(name) or None) if name else None)
         self._in_memory = in_memory
         self.is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
 

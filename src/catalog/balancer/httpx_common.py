@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -92,14 +93,18 @@ class _Transport:
         library = self.library
         timeouts = (library.ConnectTimeout, library.ReadTimeout, library.WriteTimeout)
         others = (library.NetworkError, library.RemoteProtocolError, library.ProxyError)
-        return isinstance(error, (*timeouts, *others))
+        # With asyncio, httpx passes on an `SSLError` that occurs after the handshake.
+        return isinstance(error, (*timeouts, *others, ssl.SSLError)) and not _has_request(error)
 
     def _raise_unless_retried(self, exchange: Exchange, request: Any, error: Exception) -> None:
         if not self._is_failure(error):
             raise error
         not_sent = (self.library.ConnectError, self.library.ConnectTimeout, self.library.ProxyError)
-        if not exchange.retry_error(error, sent=not isinstance(error, not_sent)):
-            kind: Any = type(error)
+        is_tls = isinstance(error, ssl.SSLError)
+        if not exchange.retry_error(
+            error, sent=not isinstance(error, not_sent), may_be_upload=is_tls
+        ):
+            kind: Any = self.library.ReadError if is_tls else type(error)
             raise kind(exchange.explain(), request=request) from error
 
     def _pool_timeout(self, request: Any) -> Exception:
@@ -290,6 +295,16 @@ def _pool_seconds(request: Any) -> float | None:
     return seconds
 
 
+def _has_request(error: Any) -> bool:
+    """Return whether a client has raised the error, so that it comes from the caller's upload."""
+    try:
+        return error.request is not None
+    except (AttributeError, RuntimeError):  # a transport does not set it
+        return False
+
+
 def _is_short(response: Any) -> bool:
+    if response.status_code == 101:  # the caller takes over the connection
+        return False
     length = response.headers.get("Content-Length", "")
     return bool(length.isdecimal()) and int(length) <= BUFFER_BYTES_MAX

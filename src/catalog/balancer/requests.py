@@ -84,6 +84,9 @@ class _Streamed(requests.Response):
         vars(self).update(vars(response))
         self._exchange = exchange
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return requests.Response, (), self.__getstate__()  # a copy has the whole body
+
     def iter_content(self, *arguments: Any, **options: Any) -> Iterator[Any]:
         return self._judging(super().iter_content(*arguments, **options))
 

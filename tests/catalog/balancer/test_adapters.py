@@ -1,6 +1,7 @@
 """All adapters follow the same rules, against small HTTP servers with scripted faults."""
 
 import asyncio
+import copy
 import io
 import socket
 import ssl
@@ -51,6 +52,7 @@ RAW_ANSWERS = {
     "half of a stream": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
     "half of a large body": b"HTTP/1.1 200 OK\r\nContent-Length: 9999999\r\n\r\na",
     "stream": b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\na",
+    "upgrade": b"HTTP/1.1 101 OK\r\nUpgrade: chat\r\nContent-Length: 0\r\n\r\n",
     "other protocol": b"220 mail ready\r\n\r\n",
 }
 
@@ -66,6 +68,12 @@ class Handler(BaseHTTPRequestHandler):
             super().handle()
         self.server.closed.append(self)
 
+    def handle_expect_100(self):
+        if self.server.fault != 503:
+            return super().handle_expect_100()
+        self.send_error(503)
+        return False
+
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         fault = self.server.fault
@@ -77,7 +85,9 @@ class Handler(BaseHTTPRequestHandler):
         self.server.used.append(self)
         if fault == "frozen":
             self.rfile.read()
-        if fault == "frozen" or fault in RAW_ANSWERS:
+        if fault == "TLS error":
+            socket.socket.sendall(self.connection, b"This is not encrypted.")
+        if fault in ("frozen", "TLS error") or fault in RAW_ANSWERS:
             self.wfile.write(RAW_ANSWERS.get(fault, b""))
             self.close_connection = True
             return
@@ -261,6 +271,48 @@ def test_an_error_in_the_callers_upload_ejects_no_instance(adapter, balancers, p
         send("POST", "http://web/", async_upload() if is_async else upload())
 
     assert "" == ejected(balancers)
+
+
+@pytest.mark.parametrize(
+    ("adapter", "error"),
+    [
+        (by_async_httpx, httpx.ConnectTimeout("", request=httpx.Request("GET", "http://source/"))),
+        (
+            by_async_httpx2,
+            httpx2.ConnectTimeout("", request=httpx2.Request("GET", "http://source/")),
+        ),
+        (by_async_httpx, ssl.SSLError()),
+        (by_aiohttp, aiohttp.ConnectionTimeoutError()),
+    ],
+)
+def test_the_rest_of_an_upload_goes_to_no_other_instance(adapter, error, balancers, provide):
+    """The caller gets its parts with the same library, so the error is that of another request."""
+    provide("a", "frozen")
+    provide("b", "frozen")
+    parts = [b"first", error, b"last"]
+
+    class Upload:
+        async def __aiter__(self):
+            while parts:
+                if isinstance(part := parts.pop(0), Exception):
+                    raise part
+                yield part
+
+    with adapter(balancers, 5.0) as send, pytest.raises(ERRORS):
+        send("POST", "http://web/", Upload())
+
+    assert ([b"last"], "") == (parts, ejected(balancers))
+
+
+def test_aiohttp_sends_the_body_after_another_instance_has_refused_it(balancers, provide):
+    """With `Expect: 100-continue` each attempt waits for a permission of its own."""
+    provide("a", 503)
+    b = provide("b")
+    with by_aiohttp(balancers, PATIENCE) as send:
+        for _ in range(2):
+            send("PUT", "http://web/", b"text", {"Expect": "100-continue"})
+
+    assert 2 * [("PUT", "web", "/", b"text")] == b.seen
 
 
 def session_with_retries(balancers, retries):
@@ -471,6 +523,25 @@ def test_a_websocket_outlasts_the_draining_of_its_instance(agent, balancers):
     assert "hello" == asyncio.run(talk())
 
 
+def test_a_connection_stays_open_after_an_upgrade_that_names_a_length(balancers, provide):
+    """Some servers add `Content-Length: 0` to the handshake of a WebSocket."""
+    provide("a", "upgrade")
+    with (
+        httpx.Client(transport=Transport(balancers), timeout=PATIENCE) as http,
+        http.stream("GET", "http://web/", headers={"Upgrade": "chat"}) as response,
+    ):
+        assert b"" == response.extensions["network_stream"].read(1, PATIENCE)
+
+
+def test_a_streamed_response_can_be_copied(balancers, provide):
+    """A cache pickles it in the same way."""
+    provide("a")
+    with session_with_retries(balancers, 0) as session:
+        response = session.get("http://web/", stream=True, timeout=PATIENCE)
+        with copy.deepcopy(response) as copied:
+            assert [b"a"] == list(copied.iter_lines())
+
+
 def test_a_request_that_waits_for_an_instance_holds_up_no_other_service(agent, balancers, provide):
     """It takes none of the connections that the limit of httpx permits."""
     a = provide("a")
@@ -533,12 +604,13 @@ def test_a_transport_for_the_other_httpx_names_the_right_one(balancers):
 
 
 def test_requests_with_one_key_stay_with_one_instance(adapter, balancers, provide):
-    """Requests without the header are spread."""
+    """Requests without the header, or with an empty one, are spread."""
     provide("a")
     provide("b")
     with adapter(balancers) as send:
         assert 1 == len({send("GET", "http://web/", None, {"User": "ann"}) for _ in range(4)})
         assert 2 == len({send("GET", "http://web/") for _ in range(4)})
+        assert 2 == len({send("GET", "http://web/", None, {"User": ""}) for _ in range(4)})
 
 
 def test_a_service_without_instances_is_a_connection_error(adapter, balancers):
@@ -563,6 +635,19 @@ def test_https_verifies_the_name_of_the_service(adapter, balancers, provide, tmp
         assert {(200, "b")} == {send("POST", "https://web/") for _ in range(3)}
 
     assert [] == servers["a"].seen
+
+
+def test_an_error_of_tls_after_the_handshake_ejects(adapter, balancers, provide, tmp_path):
+    """With TLS 1.3, that is also when an instance refuses the certificate of the client."""
+    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    authority.issue_cert("web").configure_cert(tls)
+    provide("a", "TLS error", tls)
+    provide("b", tls=tls)
+    with adapter(balancers, ca=str(tmp_path / "ca.pem")) as send:
+        assert {(200, "b")} == {send("GET", "https://web/") for _ in range(2)}
+
+    assert "a" == ejected(balancers)
 
 
 @pytest.mark.long
