@@ -22,7 +22,7 @@ import rumor
 from benchmarks.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers, RemovePeer
-from catalog.cluster.requests import ChangeKeyring
+from catalog.cluster.requests import ChangeKeyring, JoinGossip
 from catalog.config.autopilot import AutopilotConfig
 from quorum import health
 from quorum.batteries import Counter
@@ -292,3 +292,35 @@ def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
         with quorum.blocking.connect([seed], timeout=50) as client:
             client.do(Counter.add, 42)
         assert all("42\n" in output for output in outputs)
+
+
+@pytest.mark.long
+async def test_an_old_server_ends_when_it_hears_of_a_recovery(tmp_path):
+    """Its program and its clients would go on writing to the former cluster."""
+
+    def configure(name, directory, **settings):
+        return AgentConfig(
+            name, bind=free_address(), data_dir=tmp_path / directory, **FAST | settings
+        )
+
+    old = configure("a", "old", bootstrap_expect=1)
+    async with catalog.open_replica(old, Counter()) as counter:
+        await counter.do(Counter.add, 42)
+        async with quorum.connect([old.bind], timeout=40) as client:
+            await client.backup(tmp_path / "backup")
+    line = ["backup", "restore", str(tmp_path / "backup"), str(tmp_path / "new/raft")]
+    assert 0 == await trio.to_thread.run_sync(main, [*line, "--name", "b", "--cluster", "default"])
+    new = configure("b", "new", bootstrap_expect=1)
+
+    async def run_until_it_hears() -> None:
+        async with catalog.open_replica(old, Counter()), catalog.connect_node(new.bind) as operator:
+            await operator.ask(JoinGossip((old.bind,)))
+            await trio.sleep(40)
+
+    async with catalog.open_replica(new, Counter()) as recovered:
+        assert 43 == await recovered.do(Counter.add, 1)
+        with pytest.raises(catalog.AgentFailed, match="was recovered"):
+            await run_until_it_hears()
+        with pytest.raises(catalog.AgentFailed, match="was recovered"):
+            async with catalog.open_replica(evolve(old, join=[new.bind]), Counter()):
+                raise AssertionError("the block has begun")

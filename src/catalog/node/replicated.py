@@ -25,10 +25,11 @@ from catalog.cluster.requests import AgentInfo, ChangeKeyring, Info, KeysReport,
 from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
-from catalog.errors import ConfigError
+from catalog.errors import AgentFailed, ConfigError
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.network import Network
 from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
+from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
@@ -60,7 +61,8 @@ async def open_replica(
         ConfigError: the settings ask for something that a replicated object does not have.
         StartError: the port is in use, the directory belongs to another server, or no address in
             `config.join` answers.
-        AgentFailed: an older server has the same name; the block was cancelled.
+        AgentFailed: an older server has the same name, or this one has the data from before a
+            recovery of its cluster; the block was cancelled.
         quorum.QuorumError: the Raft server has failed; see `quorum.open_server`.
 
     """
@@ -101,8 +103,10 @@ async def open_replica(
             requests.enter(Running(replica.server, handlers_of(autopilot), autopilot))
 
             async def follow() -> None:
-                requests.enter(await membership.follow(replica.server, raft.links))
+                raise AgentFailed(await membership.follow(replica.server, raft.links))
 
+            if succeeds(membership.agents.identity.id, replica.server.statistics().cluster_id):
+                await follow()  # the block must not begin with the data from before a recovery
             tasks.start_soon(follow)
             yield replica
 
