@@ -113,7 +113,7 @@ class BootstrapTask:
                 self._log(text, logging.ERROR if isinstance(error, ValueError) else logging.INFO)
                 waiting(text)
             else:
-                await self._save(agreed=True)  # the cluster ID comes with the log
+                await self._save(agreed=True, cluster_id="")  # the cluster ID comes with the log
                 log.info("%s: admitted by %s", self._config.name, name)
                 return True
         return False

@@ -71,14 +71,12 @@ class DataDirectory:
         members = quorum.Members(voters=state.voters)
         if self.directory is None:
             return quorum.MemoryStorage(members=members)
-        directory = self.directory / "raft"
         # A journal has its members, and warns if it is given those of an earlier time.
-        has_journal = any(directory.glob(JOURNAL_FILES))
         return quorum.JournalStorage(
-            directory,
+            self.directory / "raft",
             node=state.name,
             cluster=state.cluster,
-            members=None if has_journal else members,
+            members=None if _has_journal(self.directory) else members,
         )
 
 
@@ -122,11 +120,15 @@ def _file(directory: Path) -> SavedFile[BootstrapState]:
     return SavedFile(directory, RECORD, BootstrapState, REMEDY)
 
 
+def _has_journal(directory: Path) -> bool:
+    return any((directory / "raft").glob(JOURNAL_FILES))
+
+
 def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
     state = _file(directory).load()
+    # The journal decides: `quorum backup restore` writes one, and an operator may delete one.
+    has_journal = _has_journal(directory)
     if state is None:
-        # A log that `quorum backup restore` has written. It names its server and its cluster.
-        has_journal = any((directory / "raft").glob(JOURNAL_FILES))
         return BootstrapState(config.name, config.cluster, agreed=True) if has_journal else None
     if (state.name, state.cluster) != (config.name, config.cluster):
         raise StartError(
@@ -134,4 +136,6 @@ def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
             f"{state.cluster!r}, not to {config.name!r} of {config.cluster!r}; nothing was "
             f"touched: correct the name, or use another directory"
         )
-    return state
+    if state.cluster_id and not has_journal:  # its initial voters must not found a cluster again
+        return evolve(state, voters=(), agreed=False)
+    return evolve(state, agreed=True) if has_journal else state

@@ -25,6 +25,8 @@ async def test_the_bootstrap_state_survives_a_restart(config):
         await home.remember(voters=("a",), agreed=True, cluster_id="1d", founders={"b": "h:1"})
         state = home.state
         assert isinstance(home.open_storage(), JournalStorage)
+    (config.data_dir / "raft").mkdir(exist_ok=True)
+    (config.data_dir / "raft/journal-1").touch()
     async with open_data_directory(evolve(config, bootstrap_expect=0)) as home:
         assert state == home.state
     async with open_data_directory(evolve(config, data_dir=None)) as home:

@@ -376,6 +376,38 @@ async def test_a_founder_without_the_setting_waits_while_all_others_are_down(
     assert "waits for a cluster to join" in await first.ask(Ready())
 
 
+@pytest.mark.long
+async def test_a_server_without_its_journal_waits_until_one_is_restored(agents, tmp_path):
+    """The rest of its directory names it as the only initial voter."""
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    await first.put("key", b"value")
+    while not first.node.agents.me.metadata.cluster_id:
+        await first.node.agents.wait_change()
+    await agents.crash("s1")
+    journal, backup = agents.directory / "s1/raft", tmp_path / "backup"
+    shutil.move(journal, backup)
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    assert "restore a backup" in await first.ask(Ready())
+
+    await agents.crash("s1")
+    shutil.move(backup, journal)
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    assert b"value" == (await first.get("key")).value
+
+
+async def test_a_journal_is_used_although_the_server_has_waited_without_one(agents, tmp_path):
+    """The platform has started it with an empty directory before the operator restores it."""
+    await (await agents.start_server("s1", bootstrap_expect=1)).put("key", b"value")
+    await agents.crash("s1")
+    shutil.move(agents.directory / "s1", tmp_path / "backup")
+    await agents.start_server("s1", bootstrap_expect=3)
+    await agents.crash("s1")
+    shutil.move(tmp_path / "backup/raft", agents.directory / "s1/raft")
+    first = await agents.start_server("s1", bootstrap_expect=3)
+
+    assert b"value" == (await first.get("key")).value
+
+
 @pytest.mark.parametrize("form", [list, ", ".join])
 async def test_a_client_takes_the_first_of_several_addresses_that_answers(
     agents, unused_address, form
