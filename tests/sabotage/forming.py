@@ -102,10 +102,10 @@ def lost_voter_removed(patch):
     """The autopilot removes a lost voter as if it had left."""
     remove = autopilot._remove_departed
 
-    def remove_silent(members, states, leader):
+    def remove_silent(members, states):
         left = autopilot.GossipStatus.LEFT
         states = {n: evolve(one, status=left) if one.silent else one for n, one in states.items()}
-        return remove(members, states, leader)
+        return remove(members, states)
 
     patch.setattr(autopilot, "_remove_departed", remove_silent)
 

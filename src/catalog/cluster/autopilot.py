@@ -12,11 +12,11 @@ at a time, and each is safe by itself (joint consensus):
 * If a voter is silent at that time, the new one takes its place, in the same change. A lost voter
   is never removed otherwise: the quorum would shrink with each failure. So the promotion waits
   until each voter is silent, or has answered since the learner became healthy.
-* A server that has *left* is removed at once, and so is a learner that gossip has lost.
+* The servers that have *left* are removed at once and together, also the leader: they wait only
+  briefly, and may be a majority. A learner that gossip has lost is removed, too.
 
 A voter that returns with an empty disk needs no change: Raft sends it the state, and then counts
-its vote again. No removal leaves the healthy voters without a majority, and the leader never
-removes itself.
+its vote again. No removal leaves the healthy voters without a majority.
 """
 
 from __future__ import annotations
@@ -100,8 +100,6 @@ def decide(
     members: quorum.Members,
     states: Mapping[str, ServerState],
     config: AutopilotConfig,
-    *,
-    leader: str,
 ) -> tuple[quorum.Members, str] | None:
     """Return the next configuration and the reason for it; `None`: no change is needed.
 
@@ -109,36 +107,34 @@ def decide(
         members: the committed configuration.
         states: the servers that gossip knows in this cluster, and all servers in `members`.
         config: the thresholds.
-        leader: the name of the leader, which is never removed.
 
     """
     if members.joint:
         return None
     return (
-        _remove_departed(members, states, leader)
+        _remove_departed(members, states)
         or _remove_learners(members, states, config)
         or _promote(members, states, config)
         or _add_learner(members, states)
     )
 
 
-def without(members: quorum.Members, name: str) -> quorum.Members:
-    """Return the configuration without a server."""
+def without(members: quorum.Members, *names: str) -> quorum.Members:
+    """Return the configuration without these servers."""
     return evolve(
         members,
-        voters=[one for one in members.voters if one != name],
-        learners=[one for one in members.learners if one != name],
+        voters=[one for one in members.voters if one not in names],
+        learners=[one for one in members.learners if one not in names],
     )
 
 
 def _remove_departed(
-    members: quorum.Members, states: Mapping[str, ServerState], leader: str
+    members: quorum.Members, states: Mapping[str, ServerState]
 ) -> tuple[quorum.Members, str] | None:
-    for name in members.everyone:
-        if states[name].status is GossipStatus.LEFT and name != leader:
-            rest = without(members, name)
-            if name in members.learners or _is_safe(rest.voters, states):
-                return rest, f"{name} has left: it is removed"
+    left = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
+    rest = without(members, *left)
+    if left and (rest.voters == members.voters or _is_safe(rest.voters, states)):
+        return rest, "; ".join(f"{name} has left: it is removed" for name in left)
     return None
 
 

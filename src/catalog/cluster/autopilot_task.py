@@ -282,7 +282,7 @@ class Autopilot:
         members = statistics.members
         return evolve(
             statistics,
-            promotes_learners=len(members.voters) < SERVERS_MAX,
+            promotes_learners=True,  # also with `SERVERS_MAX` voters: one of them may be lost
             lost=statistics.lost or (() if statistics.leader else self._lost_majority(members)),
             removed=statistics.removed or self._agents.is_foreign(self._agents.me),
         )
@@ -320,12 +320,7 @@ class Autopilot:
             problems = await self._measure()
             async with self._changing:
                 self._check_features()
-                decision = decide(
-                    self._members,
-                    self._states(problems),
-                    self._config(),
-                    leader=self._server.id,
-                )
+                decision = decide(self._members, self._states(problems), self._config())
                 if decision is None:
                     break
                 members, why = decision

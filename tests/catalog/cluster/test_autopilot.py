@@ -35,7 +35,7 @@ def members(voters, learners=""):
 
 def decided(before, seen, *, rules=RULES):
     """Return the voters and learners that the leader `a` decides on, if anything changes."""
-    decision = decide(before, seen, rules, leader="a")
+    decision = decide(before, seen, rules)
     if decision is None:
         return None
     after, why = decision
@@ -61,7 +61,9 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         # Servers that leave: at once, while a majority of the rest is healthy.
         ("abc", "", {**THREE, "b": LEFT}, ("ac", "")),
         ("abc", "", {"a": WELL, "b": LEFT, "c": LOST}, None),
-        ("abc", "", {**THREE, "a": LEFT}, None),
+        ("abc", "", {**THREE, "a": LEFT}, ("bc", "")),
+        ("abc", "", {"a": WELL, "b": LEFT, "c": LEFT}, ("a", "")),
+        ("abc", "", {"a": LEFT, "b": LEFT, "c": LEFT}, None),
         ("abc", "d", {**THREE, "d": LEFT}, ("abc", "")),
         # Voters that are lost: only in exchange for a new one.
         ("abc", "", {**THREE, "c": LOST}, None),
@@ -91,7 +93,7 @@ def test_nothing_is_decided_while_a_change_is_under_way():
     """A joint configuration ends by itself."""
     joint = evolve(members("ab"), outgoing=list("abc"))
 
-    assert decide(joint, {**THREE, "d": YOUNG}, RULES, leader="a") is None
+    assert decide(joint, {**THREE, "d": YOUNG}, RULES) is None
 
 
 def test_removal_of_failed_servers_can_be_disabled_and_limited():
@@ -132,11 +134,11 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
     learners = data.draw(st.sets(st.sampled_from("bcdefg"))) - voters
     now = Members(voters=list(voters), learners=list(learners))
     changes = 0
-    while (decision := decide(now, seen, RULES, leader="a")) is not None:
+    while (decision := decide(now, seen, RULES)) is not None:
         after, _ = decision
         gone = set(now.voters) - set(after.voters)
         new = set(after.voters) - set(now.voters)
-        assert len(gone) <= 1
+        assert len(gone) <= 1 or not new
         assert len(new) <= 1
         assert new or all(seen[one] is LEFT for one in gone)
         assert "a" in after.voters

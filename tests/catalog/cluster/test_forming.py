@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 import quorum
 import rumor
 from catalog import Command, Feature, Table
+from catalog.config import SERVERS_MAX
 from catalog.operator import ForceLeave, Health, Peers, Ready
 from catalog.testing import open_cluster
 from quorumkit.addresses import parse_address
@@ -130,6 +131,21 @@ async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_c
         assert (True, 1, 1) == (report.healthy, report.failure_tolerance, report.tolerance_expected)
 
 
+@pytest.mark.parametrize("rank", range(3))
+async def test_a_majority_leaves_at_the_same_moment(autojump_clock, rank):
+    """The server that stays goes on alone, whichever of them leads."""
+    async with open_cluster(FEATURE, clients=0) as cluster:
+        leaving = [cluster.nodes[name] for name in ("s1", "s2", "s3")]
+        staying = leaving.pop(rank)
+        await trio.sleep(5)
+        async with trio.open_nursery() as nursery:
+            for node in leaving:
+                nursery.start_soon(node.leave)
+        await trio.sleep(5)
+
+        assert [staying.name] == await voters_of(staying)
+
+
 async def test_a_new_server_is_ready_only_when_it_votes(autojump_clock):
     """It answers reads long before that."""
     async with open_cluster(FEATURE, clients=0) as cluster:
@@ -141,6 +157,17 @@ async def test_a_new_server_is_ready_only_when_it_votes(autojump_clock):
 
         assert "s4" in await voters_of(node)
         assert "" == await node.ask(Ready())
+
+
+@pytest.mark.long
+async def test_a_new_server_of_the_largest_cluster_is_ready_only_when_it_votes(autojump_clock):
+    """It is to take the place of a lost voter."""
+    async with open_cluster(FEATURE, servers=SERVERS_MAX, clients=0) as cluster:
+        await cluster.crash("s1")
+        node = await cluster.start("s10")
+        await trio.sleep(7)
+
+        assert "its vote does not count yet" == await node.ask(Ready())
 
 
 async def test_a_dead_server_is_not_healthy_because_its_address_answers(autojump_clock):
