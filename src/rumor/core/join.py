@@ -16,7 +16,7 @@ some more are tried.
 
 While the agent runs, :func:`reconnect` tries members that failed, and resolves the seeds again. So
 a partition heals, and a member that was alone finds its cluster, even if all addresses have
-changed.
+changed. A failed member that no stream reaches is pinged, because only TCP may be blocked.
 
 **Which cluster?** Requests and datagrams are addressed to a member by name, and other members
 refuse them. So a member never follows a failed one's address into another cluster. Only a
@@ -40,9 +40,9 @@ from rumor.core.anti_entropy import (
     first_request,
     send_request,
 )
-from rumor.core.effects import Completed, ResolveSeeds, SendReply
-from rumor.core.members import LIVE
-from rumor.core.messages import Compare, Join, Name, Refusal, Refused, Reply
+from rumor.core.effects import Completed, ResolveSeeds, Send, SendReply
+from rumor.core.members import LIVE, update_of
+from rumor.core.messages import Compare, Health, Join, Name, Ping, Refusal, Refused, Reply
 from rumor.core.state import Contact, Due, PendingJoin, PendingRequest, PendingSeed, State
 
 PARALLEL = 8
@@ -131,7 +131,20 @@ def on_request_failed(state: State, ticket: int) -> None:
     request = state.pending_requests.pop(ticket, None)
     if request is not None:
         self_check.on_stream_failed(state, request.recipient)
+        _ping_if_dead(state, request.recipient)
         _end_request(state, request, has_answered=False)
+
+
+def _ping_if_dead(state: State, name: Name | None) -> None:
+    """Tell a member in a ping that it counts as dead; if it lives, its ack refutes that.
+
+    The ping carries no other gossip, whose transmissions are saved for the living.
+    """
+    peer = None if name is None else state.members.get(name)
+    if peer is not None and peer.health is Health.DEAD and not state.has_left:
+        ping = Ping(state.next_sequence(), state.me, peer.name)
+        death = state.encode(update_of(peer))
+        state.effects.append(Send(peer.address, peer.name, ping, state.encode(ping), (death,)))
 
 
 def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -> None:

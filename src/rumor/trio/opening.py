@@ -173,9 +173,10 @@ async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:
 
 def _address(argument: str, address: Address | str) -> Address:
     try:
-        return parse_address(address) if isinstance(address, str) else address
+        host, port = parse_address(address) if isinstance(address, str) else address
     except ValueError as error:
         raise ConfigError(f"{argument}: {error}; nothing was started") from error
+    return host, port
 
 
 def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | None) -> None:

@@ -203,6 +203,33 @@ async def test_a_member_without_streams_learns_of_lost_events(autojump_clock, fi
         assert (0, 1) == victim.account
 
 
+@pytest.mark.long
+async def test_a_member_without_streams_returns_after_a_partition(autojump_clock, firewall):
+    """Both sides have declared each other dead, and no exchange can tell them otherwise."""
+    async with open_cluster() as cluster:
+        ann, *_, victim = members = await cluster.boot(5)
+        firewall.update({Fault.STREAMS_IN, Fault.STREAMS_OUT})
+        cluster.network.cut([VICTIM])
+        await ann.agent.broadcast("missed")
+        await trio.sleep(60)
+        assert ["m4"] == victim.agent.living()
+        cluster.network.heal()
+        await trio.sleep(30)
+        await ann.agent.broadcast("later")
+        await trio.sleep(15)
+
+        assert [5] * 5 == [len(member.agent.living()) for member in members]
+        assert (1, 1) == victim.account
+
+
+async def test_an_address_may_be_a_list(autojump_clock):
+    """A pair has this form when it comes from a file of settings."""
+    async with open_cluster() as cluster:
+        ann, bob = await cluster.start(0), await cluster.start(4, advertise=list(VICTIM))
+
+        assert VICTIM == bob.agent.address == ann.agent.members["m4"].address
+
+
 async def test_a_member_with_a_wrong_address_reports_it(autojump_clock, caplog):
     """A subscription that begins later is told too."""
     async with open_cluster() as cluster:
