@@ -101,3 +101,15 @@ async def test_a_path_that_is_not_a_directory_is_refused(config, tmp_path):
     with pytest.raises(StartError, match="cannot be used"):
         async with open_data_directory(config):
             pass
+
+
+async def test_the_directory_does_not_move_with_the_working_directory(
+    config, tmp_path, monkeypatch
+):
+    """The application may change that at any time."""
+    (tmp_path / "other").mkdir()
+    monkeypatch.chdir(tmp_path)
+    async with open_data_directory(evolve(config, data_dir="data")) as home:
+        monkeypatch.chdir("other")
+        await home.remember(voters=("s1",))
+    assert not any((tmp_path / "other").iterdir())
