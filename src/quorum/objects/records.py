@@ -49,7 +49,8 @@ def _final_hints(kind: Any) -> dict[str, Any]:
     """Return the types of the fields with a bare `Final`, which are those of their defaults."""
     found = {}
     for one in _fields(kind):
-        is_bare = str(one.type).rpartition(".")[2] == "Final"  # the annotation may be a text
+        is_text = isinstance(one.type, str) and one.type.endswith("Final")
+        is_bare = (get_type_hints(kind)[one.name] if is_text else one.type) is Final
         has_default = one.default is not dataclasses.MISSING and one.default is not attrs.NOTHING
         if is_bare and has_default and not has_factory(kind, one.name):
             found[one.name] = type(one.default)

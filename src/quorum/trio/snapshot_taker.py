@@ -188,6 +188,8 @@ class SnapshotTaker:
             self._offloader.stop_forking(error)
             self._served, self._waiters = [], self._served + self._waiters
             self.skip(mark)
+            if not self._waiters:  # or the core would wait for another entry
+                self._inbox.put(SnapshotRequested())
             return
         except SnapshotFailed as error:
             await self._fail(mark, error)

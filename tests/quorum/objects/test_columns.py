@@ -406,6 +406,11 @@ class Constants:
     sizes: Final = (1, 2)
 
 
+Last: Any = dataclasses.make_dataclass("Final", [("score", int)], frozen=True)
+Match: Any = dataclasses.make_dataclass("Match", [("result", None | Last, None)], frozen=True)
+"""The text of its annotation ends like that of a bare `Final`."""
+
+
 @dataclasses.dataclass(frozen=True)
 class Derived:
     """Computes a field, although it is frozen."""
@@ -439,6 +444,7 @@ def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
         (Origin, Point(1)),
         (Limits, Limits()),
         (Constants, Constants()),
+        (Match, Match(Last(1))),
         (Renamed[Point], Renamed(Point(1))),
         (Reused[int], Reused((Point(1),), 2)),
         (Derived, Derived(1)),

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 
 import trio
 
-from quorum import CommandMachine, Config, Members, Sessions
+from quorum import CommandMachine, Config, Members, MemoryStorage, Sessions
 from quorum.core import Entry
+from quorum.machine.child_process import ChildLost
 from quorum.testing import Cluster
 from quorum.testing.cluster import open_cluster
 from quorum.trio import snapshot_schedule
@@ -125,6 +126,18 @@ async def test_a_snapshot_that_fails_keeps_its_pause(autojump_clock):
         assert 2 == len(machine.taken)
         assert [2] == await apply(0)
         assert [3] == await apply(1.1)
+
+
+async def test_a_snapshot_whose_process_is_killed_is_repeated(autojump_clock, monkeypatch):
+    """No further entry is needed for that."""
+
+    async def lose_once(*_):
+        monkeypatch.undo()
+        raise ChildLost
+
+    monkeypatch.setattr(MemoryStorage, "save_snapshot", lose_once)
+    async with running() as (apply, _):
+        assert [2] == await apply(1.1)
 
 
 async def test_a_slow_migration_causes_a_snapshot(autojump_clock):
