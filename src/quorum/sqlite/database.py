@@ -40,8 +40,9 @@ class Database:
         """Prepare each new connection: create functions and collations, or load extensions.
 
         Override this. Functions must be deterministic, and equal on all servers. It may also set
-        `row_factory`, a trace callback, and the pragmas `cache_size` and `temp_store`. Anything
-        else, such as another pragma or the use of a table, raises `ConfigError` at the start.
+        `row_factory`, a trace callback, and the pragmas `cache_size`, `temp_store`,
+        `recursive_triggers` and `foreign_keys = ON`. Anything else, such as another pragma or the
+        use of a table, raises `ConfigError` at the start.
         """
 
     @command(name="_quorum_pause")

@@ -20,8 +20,10 @@ _METHODS: Final = frozenset(
     | {"enable_load_extension", "load_extension", "set_trace_callback"}
     | {"cursor", "execute", "executescript"}
 )
-_PRAGMAS: Final = frozenset({"cache_size", "temp_store"})
-"""These decide only how much memory is used."""
+_PRAGMAS: Final = frozenset({"cache_size", "temp_store", "recursive_triggers"})
+"""Two decide how much memory is used. Without the third, `REPLACE` runs no delete trigger."""
+
+_ON: Final = frozenset({"on", "1", "true", "yes"})
 
 _CALLS: Final = frozenset({sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION})
 """The actions of a `SELECT` without tables, by which some extensions are set up."""
@@ -31,9 +33,9 @@ def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> Any:
     """Let the application prepare a connection, and return the row factory for its calls."""
     refused: list[str] = []
 
-    def authorize(action: int, name: str | None, *_: object) -> int:
+    def authorize(action: int, name: str | None, value: str | None, *_: object) -> int:
         is_pragma = action == sqlite3.SQLITE_PRAGMA
-        if action in _CALLS or (is_pragma and (name or "").lower() in _PRAGMAS):
+        if action in _CALLS or (is_pragma and _is_safe(name or "", value)):
             return sqlite3.SQLITE_OK
         refused.append(f"PRAGMA {name}" if is_pragma else "tables, other databases or transactions")
         return sqlite3.SQLITE_DENY
@@ -50,6 +52,12 @@ def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> Any:
     if hasattr(sqlite3.Connection, "enable_load_extension"):  # that depends on the build of Python
         sqlite3.Connection.enable_load_extension(db, False)
     return restricted.row_factory
+
+
+def _is_safe(pragma: str, value: str | None) -> bool:
+    if pragma.lower() == "foreign_keys":  # the server switches them on anyway
+        return value is None or value.lower() in _ON
+    return pragma.lower() in _PRAGMAS
 
 
 class _Restricted:
@@ -74,6 +82,7 @@ class _Restricted:
 def _refusal(what: str) -> ConfigError:
     return ConfigError(
         f"`prepare_connection` must not use {what}: remove that. It may create functions and "
-        f"collations, load extensions, and set row_factory, a trace callback, PRAGMA cache_size "
-        f"and PRAGMA temp_store. The server makes all other settings, and enforces foreign keys"
+        f"collations, load extensions, and set row_factory, a trace callback, and the pragmas "
+        f"cache_size, temp_store and recursive_triggers. The server makes all other settings, and "
+        f"enforces foreign keys"
     )

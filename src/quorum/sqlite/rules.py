@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import Any, Final
 
+from quorum.machine.local_errors import is_local
 from quorum.sqlite.connection import quoted
 
 ROWID_MAX: Final = 2**63 - 1
@@ -105,6 +106,7 @@ class Dependents:
         """Note what exists before a migration."""
         self._run = run
         self._forgettable, self._dangling = set(run(_FORGETTABLE)), set(run(_DANGLING))
+        self._broken = dict(self._broken_virtual_tables())
         has_counters = run("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")
         self._counters = run("SELECT name, seq FROM sqlite_sequence") if has_counters else []
 
@@ -133,4 +135,22 @@ class Dependents:
                 f"{child} would refer to {parent}, which does not exist: to rebuild a table, "
                 f"create the new one under another name, and rename it last"
             )
+        for name, error in self._broken_virtual_tables():
+            if name not in self._broken:
+                return (
+                    f"the virtual table {name} could not be read any more ({error}): drop it, "
+                    f"create it again under its final name, and fill it"
+                )
         return ""
+
+    def _broken_virtual_tables(self) -> Iterator[tuple[str, str]]:
+        """Yield each one that misses a table or a column with its content, and SQLite's error."""
+        virtual = "SELECT name FROM sqlite_schema WHERE type = 'table' AND NOT rootpage ORDER BY 1"
+        for (name,) in self._run(virtual):
+            try:
+                self._run(f"SELECT 1 FROM (SELECT * FROM {quoted(name)} LIMIT 1)")  # noqa: S608
+            except sqlite3.Error as error:
+                if is_local(error):
+                    raise
+                if re.search("no such (table|column)", str(error)):
+                    yield name, str(error)

@@ -123,6 +123,8 @@ class Writer(Connection):
         self._removed: set[str] = set()
         """The tables, indexes and triggers that a migration has dropped or altered by name."""
         self._has_analyzed = False
+        self._configured: set[str] = set()
+        """The tables that a command has written, and that may hold a full-text index's options."""
         self._running: Any = None
         self._steps_max: float = STEPS_MAX
         super().__init__(path, prepare, mode="rwc")
@@ -176,6 +178,8 @@ class Writer(Connection):
                 raise
             self.roll_back()
             self.must_be_alone, problem = True, f"a virtual table cannot save its changes: {error}"
+        if self._configured:
+            self._reload_options()
         if self._has_analyzed:
             self._reload_statistics()
         if problem or not keep:
@@ -281,6 +285,15 @@ class Writer(Connection):
         self._has_analyzed = False
         self.run("PRAGMA writable_schema = RESET")
 
+    def _reload_options(self) -> None:
+        """Make all connections read a full-text index's options. SQLite notices a change late."""
+        tables, self._configured = self._configured, set()
+        is_shadow = "SELECT 1 FROM pragma_table_list(?) WHERE type = 'shadow'"
+        if self.in_transaction and any(self.run(is_shadow, table) for table in tables):
+            ((version,),) = self.run("PRAGMA schema_version")
+            self.run(f"PRAGMA schema_version = {version + 1}")
+            self._reload_statistics()
+
     def _close_foreign_cursors(self) -> None:
         """Close the cursors that were made by `sqlite3.Cursor(db)`, of which we know nothing."""
         for each in gc.get_referrers(self):
@@ -373,6 +386,8 @@ class Writer(Connection):
         """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
         if action == sqlite3.SQLITE_ANALYZE or table.startswith("sqlite_stat"):
             self._has_analyzed = True
+        if action == sqlite3.SQLITE_INSERT and table.endswith("_config"):
+            self._configured.add(table)
         if action in _REMOVES and self._in_migration and not self._dropped:
             self._removed.add(table)
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):

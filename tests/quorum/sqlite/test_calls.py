@@ -196,7 +196,7 @@ REFUSED_USES = ("authorizer", "progress", "limit", "isolation", "factory", "clos
         *("PRAGMA journal_mode = DELETE", "PRAGMA locking_mode = EXCLUSIVE"),
         *("PRAGMA max_page_count = 20", "PRAGMA legacy_alter_table = ON", "PRAGMA of_tomorrow"),
         *("ATTACH ':memory:' AS other", "CREATE TEMP VIEW v AS SELECT 1", "CREATE TABLE t (a)"),
-        *("BEGIN", "SELECT name FROM sqlite_schema"),
+        *("BEGIN", "SELECT name FROM sqlite_schema", "PRAGMA foreign_keys = OFF"),
         *(pytest.param(USES[how], id=how) for how in REFUSED_USES),
     ],
 )
@@ -217,6 +217,16 @@ def test_a_preparation_may_choose_the_use_of_memory_and_call_functions():
     apply(machine, 1, run(ADD("a")))
     machine.restore(machine.snapshot())
     assert [[77, 1]] == select(machine, "SELECT * FROM pragma_cache_size, pragma_temp_store")
+
+
+@pytest.mark.parametrize("value", ["ON", "1", "'true'"])
+def test_a_preparation_may_switch_on_foreign_keys_and_recursive_triggers(value):
+    """The first is a habit. A full-text index needs the second to learn of a `REPLACE`."""
+    script = f"PRAGMA foreign_keys = {value}; PRAGMA recursive_triggers = ON"
+    machine = start(kind=preparing(script))
+    trigger = "CREATE TRIGGER t AFTER DELETE ON items BEGIN INSERT INTO codes VALUES (1); END"
+    apply(machine, 1, run(trigger, ADD("a"), "REPLACE INTO items VALUES (1, 'b')"))
+    assert [["1"]] == select(machine, "SELECT * FROM codes")
 
 
 def test_no_command_loads_an_extension():

@@ -6,6 +6,7 @@ import sqlite3
 from contextlib import closing
 from typing import Any
 
+import cbor2
 import pytest
 
 from quorum import ConfigError, Failed, command, encode
@@ -82,6 +83,21 @@ def test_statements_are_planned_by_the_statistics_in_the_file(change):
     _, before_restart = apply(machine, 2, run(*change), plan)
     machine.restore(machine.snapshot())
     assert [before_restart] == apply(machine, 4, plan)
+
+
+def test_a_full_text_index_ranks_by_the_options_in_the_file():
+    """A connection would keep options that were undone, and miss new ones in its next query."""
+    rank = "INSERT INTO f (f, rank) VALUES ('rank', 'bm25({})')".format
+    best = "SELECT rowid FROM f('x') ORDER BY rank LIMIT 1"
+    create = "CREATE VIRTUAL TABLE f USING fts5(a, b)"
+    machine = start()
+    apply(machine, 1, run(create, "INSERT INTO f VALUES ('x', 'y'), ('y', 'x')", rank("9, 1")))
+    assert [[1]] == select(machine, best)
+    apply(machine, 2, run(rank("1, 9"), "SELECT wrong"))
+    assert [[1]] == cbor2.loads(apply(machine, 3, run(best))[0])
+    for index, weights, rowid in ((4, "1, 9", 2), (5, "9, 1", 1)):
+        apply(machine, index, run(rank(weights)))
+        assert [[rowid]] == select(machine, best)
 
 
 @pytest.mark.parametrize(

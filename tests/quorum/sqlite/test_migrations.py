@@ -145,6 +145,20 @@ def test_a_rebuilt_table_loses_no_index_with_an_expression_unnoticed():
     careful.rehearsal(2)()
 
 
+def test_a_migration_breaks_no_virtual_table_unnoticed():
+    """SQLite does not tell a full-text index of a new name. An earlier damage is no obstacle."""
+    rename = "ALTER TABLE items RENAME name TO title"
+    index = "CREATE VIRTUAL TABLE f USING fts5({}, content=items)".format
+    forgetful, broken = start(kind=release(rename)), start(kind=release(rename))
+    careful = start(kind=release(f"{rename}; DROP TABLE f; {index('title')}"))
+    for machine, column in ((forgetful, "name"), (careful, "name"), (broken, "missing")):
+        apply(machine, 1, run(index(column)))
+    with pytest.raises(sqlite3.NotSupportedError, match="virtual table f could not be read"):
+        forgetful.rehearsal(2)()
+    careful.rehearsal(2)()
+    broken.rehearsal(2)()
+
+
 COUNTED = "CREATE TABLE {} (id INTEGER PRIMARY KEY AUTOINCREMENT)".format
 COPY = "INSERT INTO {} SELECT * FROM {}".format
 
