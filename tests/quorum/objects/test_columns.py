@@ -402,8 +402,8 @@ class Reused(Crate[tuple[Point, ...]], Generic[T]):
 class Constants:
     """Has the types of its defaults."""
 
-    method: Final = HTTPMethod.GET
-    sizes: Final = (1, 2)
+    method: Final = HTTPMethod.GET  # type: ignore[misc]
+    sizes: Final = (1, 2)  # type: ignore[misc]
 
 
 Last: Any = dataclasses.make_dataclass("Final", [("score", int)], frozen=True)

@@ -203,8 +203,8 @@ class Service:
         """
         machine = self._machine
         if len(calls) == 1:
-            server, call = self._server, self._command(calls[0])
-            return await encode_call(server, machine, server.read_barrier, *call)
+            server, only = self._server, self._command(calls[0])
+            return await encode_call(server, machine, server.read_barrier, *only)
         room = machine.call_bytes_max - len(calls) * CALL_OVERHEAD_BYTES
         encoded, moments = [GAP] * len(calls), 0
         for position, call in enumerate(calls):
