@@ -115,7 +115,12 @@ class Node:
         return await self.hear(cmd)
 
     def cpu(self) -> float:
-        """Return the node's user and system CPU time in seconds; 0 except on Linux."""
+        """Return the node's user and system CPU time in seconds; 0 except on Linux.
+
+        Raises `Failed` if it has ended, because figures without it would be wrong.
+        """
+        if (status := self.process.poll()) is not None:
+            raise Failed(f"`{shlex.join(self.argv)}` has ended with status {status} during the run")
         if sys.platform != "linux":
             return 0.0
         ticks = 0

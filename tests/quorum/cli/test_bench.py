@@ -142,6 +142,16 @@ async def test_a_program_that_never_gets_ready_is_told_which_line_it_lacks(monke
             await trio.lowlevel.checkpoint()
 
 
+async def test_a_server_that_has_ended_is_named():
+    """The others would still give a figure."""
+    argv = [sys.executable, "-c", "raise SystemExit(3)"]
+    process = await trio.lowlevel.open_process(argv)
+    await process.wait()
+
+    with pytest.raises(cluster.Failed, match="has ended with status 3"):
+        cluster.Node(process, argv, [process.pid]).cpu()
+
+
 @pytest.mark.long
 def test_without_calls_it_measures_what_it_can_and_names_the_rest(tmp_path):
     """It also draws the plot, and removes its data."""
