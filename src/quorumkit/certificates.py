@@ -15,6 +15,8 @@ from typing import Any, TypeAlias
 import trio
 from attrs import frozen
 
+from quorumkit.durable_files import fixed_path
+
 FilePath: TypeAlias = str | PathLike[str]
 
 HANDSHAKE_ROUNDS = 2
@@ -59,7 +61,8 @@ class Certificates:
         oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
         on_error: Callable[[Exception], object] = lambda _: None,
     ) -> None:
-        self._certificate, self._key, self._authority = certificate, key, authority
+        self._certificate, self._key = fixed_path(certificate), fixed_path(key)
+        self._authority = None if authority is None else fixed_path(authority)
         self._oldest = oldest
         self._on_error = on_error
         self._refused: object = None

@@ -23,3 +23,8 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         sync_file(file.fileno())
     temporary.replace(path)
     sync_directory(path.parent)
+
+
+def fixed_path(path: str | os.PathLike[str]) -> Path:
+    """Return a path that outlasts a change of the working directory, with `~` expanded."""
+    return Path(path).expanduser().absolute()

@@ -9,6 +9,8 @@ import pytest
 import trustme
 from cryptography import x509
 
+from catalog.config.access import AccessConfig
+from catalog.config.agent import AgentConfig
 from catalog.node.certificate_expiry import CertificateExpiry
 from quorumkit.certificates import Certificates
 
@@ -43,3 +45,24 @@ def test_the_authority_is_watched_too(tmp_path):
     own, authority = expiry.warnings()
     assert (True, False) == (own.has_expired, authority.has_expired)
     assert "ca.pem" in authority.remedy
+
+
+def test_a_renewal_is_found_after_a_change_of_the_working_directory(tmp_path, monkeypatch):
+    """The files were named by relative paths."""
+    authority, end = trustme.CA(), datetime(2041, 1, 1, tzinfo=UTC)
+    monkeypatch.chdir(tmp_path)
+    certificates = issue(Path(), authority, datetime(2040, 1, 1, tzinfo=UTC))
+    monkeypatch.chdir(tmp_path.parent)
+    (tmp_path / "own.pem").rename(tmp_path / "old.pem")
+    issue(tmp_path, authority, end)
+
+    assert end == certificates.expiries()[0].time
+
+
+def test_the_files_of_an_agent_do_not_move_with_the_working_directory(tmp_path, monkeypatch):
+    """They are opened later than the settings are made."""
+    monkeypatch.chdir(tmp_path)
+    acl = AccessConfig(audit_log="audit.log")
+    config = AgentConfig("c1", tls_ca="ca.pem", tls_cert="own.pem", tls_key="own.pem", acl=acl)
+
+    assert (tmp_path / "ca.pem", tmp_path / "audit.log") == (config.tls_ca, config.acl.audit_log)

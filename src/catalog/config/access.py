@@ -11,6 +11,7 @@ from attrs import Attribute, field, frozen
 from attrs.validators import instance_of
 
 from catalog.errors import ConfigError
+from quorumkit.durable_files import fixed_path
 
 POLICIES = ("allow", "deny")
 AUDIT_BYTES_MIN = 4096
@@ -40,7 +41,7 @@ def optional_path(value: Path | str | None) -> Path | None:
     """Convert a setting that names a file."""
     if value == "":  # as from an unset variable; `Path` would take the working directory
         raise ConfigError("the path of a file or directory is empty: give one, or omit the setting")
-    return None if value is None else Path(value)
+    return None if value is None else fixed_path(value)
 
 
 @frozen(kw_only=True)

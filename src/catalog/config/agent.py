@@ -132,12 +132,6 @@ def _strings(value: Iterable[str]) -> tuple[str, ...]:
     return address_list(value)
 
 
-def _fixed_path(value: Path | str | None) -> Path | None:
-    """Convert a path so that it outlasts a change of the working directory."""
-    path = optional_path(value)
-    return None if path is None else path.expanduser().absolute()
-
-
 @frozen
 class AgentConfig:
     """Settings of one agent; see `open_catalog`. Each feature takes its own settings."""
@@ -156,7 +150,7 @@ class AgentConfig:
     advertise: str | None = field(default=None, kw_only=True, validator=_check_bind)
     """`host:port` at which others reach this agent, if it is not `bind`: behind NAT, or if `bind`
     is a wildcard address."""
-    data_dir: Path | None = field(default=None, kw_only=True, converter=_fixed_path)
+    data_dir: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The directory for a server's log, and for every agent's registrations and gossip encryption
     keys. `None`: all of this is in memory, and lost when the agent stops."""
     join: tuple[str, ...] = field(
