@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import quorum
 from catalog.statistics import Gauge, NodeStatistics
+from quorumkit.bridge.callers import Facade
 from quorumkit.extras import from_extra
 
 with from_extra("metrics"):
@@ -47,8 +48,8 @@ class Monitored(Protocol):
 class AgentCollector(Collector):
     """Gives a registry the metrics of one agent, labelled with its name."""
 
-    def __init__(self, agent: Monitored) -> None:
-        self._agent = agent
+    def __init__(self, agent: Monitored | Facade[Any, Any]) -> None:
+        self._agent: Monitored = agent.inner if isinstance(agent, Facade) else agent
 
     def collect(self) -> Iterator[Metric]:
         """See `prometheus_client.registry.Collector.collect`."""
@@ -62,8 +63,8 @@ class AgentCollector(Collector):
 
 
 @contextmanager
-def exported(agent: Monitored, registry: CollectorRegistry) -> Iterator[None]:
-    """Register an agent for the `with` block."""
+def exported(agent: Monitored | Facade[Any, Any], registry: CollectorRegistry) -> Iterator[None]:
+    """Register an agent for the `with` block; also one of `catalog.aio` or `catalog.blocking`."""
     with collected(AgentCollector(agent), registry):
         yield
 

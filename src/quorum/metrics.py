@@ -76,6 +76,18 @@ COUNTERS = {
 }
 """Fields of `Counters`, with their help."""
 
+USUAL_ERRORS = (
+    "Unavailable",
+    "NotLeader",
+    "Overloaded",
+    "Indeterminate",
+    "CommandFailed",
+    "AppliedWithoutResult",
+    "Cancelled",
+    "Other",
+)
+"""Their counters start at 0, because `increase` misses the errors with which a series begins."""
+
 
 class ServerCollector(Collector):
     """Provides the metrics of one server, labelled with its name."""
@@ -96,7 +108,7 @@ class ServerCollector(Collector):
 
 @contextmanager
 def exported(server: Server | ServerFacade[Any], registry: CollectorRegistry) -> Iterator[None]:
-    """Register a server for the `with` block."""
+    """Register a server for the `with` block; raise `ValueError` if one of its name is there."""
     with collected(ServerCollector(server), registry):
         yield
 
@@ -147,7 +159,7 @@ def _of_calls(server: str, meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
     for call, meter in meters.items():
         buckets = list(zip(bounds, accumulate(meter.buckets), strict=True))
         latency.add_metric((server, call), buckets, meter.seconds)
-        for name, count in meter.errors.copy().items():
+        for name, count in (dict.fromkeys(USUAL_ERRORS, 0) | meter.errors).items():
             errors.add_metric((server, call, name), count)
     yield latency
     yield errors

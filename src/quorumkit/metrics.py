@@ -36,6 +36,13 @@ _lock: Final = Lock()
 @contextmanager
 def collected(collector: Collector, registry: CollectorRegistry) -> Iterator[None]:
     """Add a collector's metrics to a registry during the block."""
+    others = _merged.get(registry)  # without the lock, as a collector may wait for trio's thread
+    if others is not None and (repeated := _series(others) & _series(collector)):
+        name, labels = min(repeated)
+        raise ValueError(
+            f"the registry already has {name} with the labels {dict(labels)}; nothing was "
+            f"exported: give each server or agent a name of its own, or use another registry"
+        )
     with _lock:
         merged = _merged.setdefault(registry, MergedCollector())
         if not merged.parts:
@@ -48,3 +55,9 @@ def collected(collector: Collector, registry: CollectorRegistry) -> Iterator[Non
             merged.parts.remove(collector)
             if not merged.parts:
                 registry.unregister(_merged.pop(registry))
+
+
+def _series(collector: Collector) -> set[tuple[str, tuple[tuple[str, str], ...]]]:
+    """Return the name and the labels of each sample."""
+    samples = (sample for metric in collector.collect() for sample in metric.samples)
+    return {(sample.name, tuple(sample.labels.items())) for sample in samples}

@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import quorum.metrics
 from catalog import Service, TtlCheck, connect
 from catalog.cluster.requests import Metrics
+from catalog.features.kv import KV
 from catalog.metrics import exported
 
 
@@ -75,3 +76,12 @@ async def test_servers_of_one_process_share_their_help_lines(agents):
 
     assert 1 == text.count("# HELP quorum_has_leader ")
     assert 2 == text.count("quorum_has_leader{")
+
+
+def test_a_node_of_threads_is_scraped_outside_trio(quorum_cluster):
+    """`start_http_server` has threads of its own."""
+    registry = CollectorRegistry()
+    with exported(quorum_cluster(KV, servers=1)["s1"], registry):
+        found = values(generate_latest(registry).decode())
+
+    assert ("catalog_replica_age_seconds", "s1") in found

@@ -17,6 +17,7 @@ from quorum.batteries import Counter
 from quorum.blocking import open_replica
 from quorum.config import tuned
 from quorum.metrics import COUNTERS, GAUGES, exported
+from quorum.testing import open_cluster
 from quorum.trio.counters import Counters
 from tests.quorum.trio.test_batches import Notes
 from tests.quorum.trio.test_slow_calls import parts
@@ -71,6 +72,19 @@ def test_servers_of_threads_and_asyncio_are_exposed_as_well():
         assert 1 == samples(registry)["quorum_voters", "ann"]
 
 
+async def test_a_second_server_of_the_same_name_is_refused():
+    """Prometheus would drop the samples of one of them."""
+    registry = CollectorRegistry()
+    async with (
+        open_cluster(Counter, names=["ann"]) as one,
+        open_cluster(Counter, names=["ann"]) as other,
+    ):
+        with exported(one.servers["ann"], registry):
+            with pytest.raises(ValueError, match="ann"), exported(other.servers["ann"], registry):
+                pass
+            assert 1 == generate_latest(registry).count(b"quorum_voters{")
+
+
 async def test_calls_are_counted_with_their_errors_and_times():
     """Those of clients count too."""
     address, options = parts()
@@ -91,7 +105,9 @@ async def test_calls_are_counted_with_their_errors_and_times():
     assert 4 == found["quorum_call_seconds_count", "a", "do"]
     assert 3 == found["quorum_call_seconds_bucket", "+Inf", "a", "read"]
     assert 0 < found["quorum_call_seconds_sum", "a", "do"]
-    assert {key[1:]: count for key, count in found.items() if "call_errors" in key[0]} == {
+    errors = {key[1:]: count for key, count in found.items() if "call_errors" in key[0]}
+    assert 0 == errors["Indeterminate", "a", "do"], "an alert needs a value before the first error"
+    assert {key: count for key, count in errors.items() if count} == {
         ("CommandFailed", "a", "do"): 2,
         ("Cancelled", "a", "read"): 1,
     }

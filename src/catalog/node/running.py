@@ -109,6 +109,7 @@ class RunningNode(BaseNode):
         self._network = network
         self._trust = trust
         self._reload = reload
+        self._trio_token = trio.lowlevel.current_trio_token()
         self.certificates = CertificateExpiry(config.name, wall_clock)
         """Warns before certificates expire; an interface adds those of its own port."""
         if trust is not None:
@@ -249,7 +250,9 @@ class RunningNode(BaseNode):
         return None if self._trust is None else self._trust.check_own()
 
     def statistics(self) -> NodeStatistics:
-        """Return numbers for monitoring."""
+        """Return numbers for monitoring. Any thread may call this, such as that of a scraper."""
+        if not trio.lowlevel.in_trio_run():
+            return trio.from_thread.run_sync(self.statistics, trio_token=self._trio_token)
         server = self.server
         parts = self._parts if server is None else (*self._parts, *server.parts)
         return NodeStatistics(
