@@ -25,7 +25,7 @@ from catalog.cluster.autopilot import (
 )
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.metadata import KnownAgent, lacks
+from catalog.cluster.metadata import KnownAgent, describe_unprotected, lacks
 from catalog.cluster.operator import (
     AddServer,
     Health,
@@ -134,7 +134,7 @@ class Autopilot:
 
     @answers(AddServer)
     async def admit(self, request: AddServer) -> None:
-        """Raise `ValueError` if a server that wants to take part in Raft lacks a feature."""
+        """Raise `ValueError` if a new server lacks a feature, or this one's access control."""
         check_leader(self._server)
         await self._server.read_barrier()  # a new leader may not have applied the versions yet
         if missing := lacks(request.features, self._required()):
@@ -142,6 +142,8 @@ class Autopilot:
                 f"{request.name} lacks {missing}, which this cluster uses: start it with the same "
                 f"features and release as the other servers, or as a client agent"
             )
+        if self._agents.me.metadata.access_control and not request.access_control:
+            raise ValueError(describe_unprotected(request.name, self._server.id))
 
     @answers(RemovePeer)
     async def remove(self, request: RemovePeer) -> int:

@@ -21,7 +21,8 @@ A lock is never given up, because a server that seems to have failed may have co
 
 If two servers still lock different sets, each waits for the other. No cluster starts then, and the
 log says what to do. A server that lacks a feature of another one is not counted in step 1, because
-it could not apply the entries of that feature.
+it could not apply the entries of that feature. Servers with and without access control do not
+start a cluster together.
 
 Raft does the rest (`quorum.core.extensions.identity`). It gives the cluster its ID, and tells a
 server that has lost its disk from the one that had its name before.
@@ -43,7 +44,7 @@ from collections.abc import Iterable
 
 from attrs import evolve, field, frozen
 
-from catalog.cluster.metadata import KnownAgent, lacks
+from catalog.cluster.metadata import KnownAgent, describe_unprotected, lacks
 
 
 @frozen
@@ -184,6 +185,9 @@ def _propose(
             f"bootstrap: start all servers with the same features",
             problem=True,
         )
+    by_access = {one.metadata.access_control: one.name for one in servers}
+    if len(by_access) > 1:
+        return state, Pending(describe_unprotected(by_access[False], by_access[True]), problem=True)
     names = ", ".join(one.name for one in servers)
     if len(servers) > expect:
         return state, Pending(

@@ -98,12 +98,12 @@ class BootstrapTask:
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
         """Ask these servers, one after the other, to be admitted; return whether one did."""
-        features = self._agents.me.metadata.features
+        ours = self._agents.me.metadata
         for name in servers:
             known = self._agents.known.get(name)
             if known is None:
                 continue
-            request = AddServer(self._config.name, features)
+            request = AddServer(self._config.name, ours.features, ours.access_control)
             try:
                 await self._network.connections.call(
                     known.address, request, timeout=JOIN_SECONDS_MAX

@@ -293,6 +293,7 @@ def _metadata(
         wan=config.advertise_wan or "",
         node_id=config.node_id,
         features=features,
+        access_control=config.acl.enabled,
     )
 
 

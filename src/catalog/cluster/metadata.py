@@ -50,6 +50,8 @@ class AgentMetadata:
     """The UUID of its node."""
     features: Mapping[str, int] = field(factory=dict, hash=False)
     """The server's features, each with the highest version that it supports."""
+    access_control: bool = False
+    """True if the server checks tokens."""
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""
@@ -61,6 +63,7 @@ class AgentMetadata:
             ours |= {"agreed": "1"} if self.agreed else {}
             ours |= {"wan": self.wan} if self.wan else {}
             ours |= {"has": _join_features(self.features)} if self.features else {}
+            ours |= {"acl": "1"} if self.access_control else {}
         return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
 
     @classmethod
@@ -87,6 +90,7 @@ class AgentMetadata:
                 wan=meta.get("wan", ""),
                 node_id=meta.get("id", ""),
                 features=_split_features(meta.get("has", "")),
+                access_control=meta.get("acl") == "1",
             )
         except (KeyError, ValueError) as error:
             raise ProtocolError(
@@ -112,6 +116,14 @@ def lacks(features: Mapping[str, int], required: Mapping[str, int]) -> str:
         else f"the feature {name!r}"
         for name, version in sorted(required.items())
         if features.get(name, 0) < version
+    )
+
+
+def describe_unprotected(name: str, other: str) -> str:
+    """Say why a server without access control gets no data of the `other` one, which has it."""
+    return (
+        f"{name} has no access control, unlike {other}, so it would answer everybody: start it "
+        f"with the same `acl` settings"
     )
 
 

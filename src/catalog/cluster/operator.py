@@ -17,12 +17,14 @@ from catalog.rpc.request import Answerer, Consistency, Request, request
 class AddServer(Request[None]):
     """Ask whether a server with an empty log may take part in Raft; sent by the server itself.
 
-    `ValueError` if it lacks a feature that the cluster uses.
+    `ValueError` if it lacks a feature that the cluster uses, or the leader's access control.
     """
 
     name: str = field(validator=check_name)
     features: Mapping[str, int] = field(factory=dict, hash=False)
     """The server's features, each with the highest version that it supports."""
+    access_control: bool = False
+    """True if the server checks tokens."""
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""A server that lacks a feature of the cluster gets no vote."""
+"""A server that lacks a feature of the cluster, or its access control, gets no vote."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import pytest
 import trio
 from attrs import evolve, frozen
 
-from catalog import Feature, Table
+from catalog import AccessConfig, AgentConfig, Feature, Table
+from catalog.features.acl import ACL
 from catalog.testing import Cluster, open_cluster
+from catalog.testing.cluster import Configure
 
 
 @frozen
@@ -62,6 +64,45 @@ async def test_a_server_that_left_does_not_return_below_the_version_in_force(
 
         assert "s3" not in await servers_after_a_while(cluster)
         assert "s3 lacks version 2 of the feature 'films'" in caplog.text
+
+
+def protecting(*names: str) -> Configure:
+    """Return a function that enables access control on these nodes."""
+    acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root")
+
+    def configure(config: AgentConfig) -> AgentConfig:
+        return evolve(config, acl=acl) if config.name in names else config
+
+    return configure
+
+
+async def test_a_new_server_without_access_control_gets_no_data(autojump_clock):
+    """It would answer stale reads without a token."""
+    async with open_cluster(ACL, servers=1, clients=0, configure=protecting("s1", "s3")) as cluster:
+        node = await cluster.start("s2")
+        await cluster.start("s3")
+
+        assert ("s1", "s3") == await servers_after_a_while(cluster)
+        assert node.server is None
+        assert "s2 has no access control, unlike s1" in (await node.info())["state"]
+
+
+async def test_a_new_server_with_access_control_joins_a_cluster_without(autojump_clock):
+    """So it can be enabled by replacing one server after the other."""
+    async with open_cluster(ACL, servers=1, clients=0, configure=protecting("s2")) as cluster:
+        await cluster.start("s2")
+
+        assert ("s1", "s2") == await servers_after_a_while(cluster)
+
+
+@pytest.mark.long
+async def test_servers_with_and_without_access_control_found_no_cluster(autojump_clock, caplog):
+    """The log says which one to change."""
+    with pytest.raises(AssertionError, match="the cluster has not formed"):
+        async with open_cluster(ACL, servers=2, clients=0, configure=protecting("s1")):
+            pass
+
+    assert "s2 has no access control, unlike s1" in caplog.text
 
 
 @pytest.mark.long
