@@ -32,7 +32,7 @@ from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
-from quorumkit.durable_files import write_durably
+from quorumkit.durable_files import check_replaceable, write_durably
 
 T = TypeVar("T")
 
@@ -156,6 +156,7 @@ class Registry(ABC):
         its owner may read it. It replaces an existing file only when it is complete. Raises
         `OSError`, and the errors of a read.
         """
+        await trio.to_thread.run_sync(check_replaceable, Path(path))
         parts = [part async for part in backup_file.save(self.ask)]
         await trio.to_thread.run_sync(
             partial(write_durably, mode=0o600), Path(path), b"".join(parts)

@@ -15,6 +15,7 @@ from quorum.errors import StorageError
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
+from quorumkit.durable_files import check_replaceable
 
 T = TypeVar("T")
 
@@ -30,6 +31,8 @@ async def write_backup(
     async def run(call: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(call) if disk is None else call()
 
+    if disk is None:
+        await run(partial(check_replaceable, path))
     unfinished = path.with_name(f"{path.name}.new")
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
     try:

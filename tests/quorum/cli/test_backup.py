@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import asynccontextmanager, suppress
 from decimal import Decimal, localcontext
 
@@ -94,6 +95,18 @@ async def test_two_restores_of_one_backup_use_no_number_twice(tmp_path):
     assert succeeds(ids[1], ids[0])
     assert succeeds(ids[2], ids[1])
     assert not succeeds(ids[1], ids[2])
+
+
+@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="it needs a named pipe")
+async def test_a_backup_does_not_replace_a_pipe(tmp_path):
+    """Its reader would get nothing. A device such as /dev/null would be destroyed likewise."""
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    async with serve(MemoryStorage(members=ALONE), 0) as app:
+        with pytest.raises(OSError, match="nothing was written"):
+            await app.server.backup(pipe)
+
+    assert pipe.is_fifo()
 
 
 async def test_a_restored_generic_object_knows_its_types(tmp_path):

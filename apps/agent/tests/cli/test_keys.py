@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import base64
+import io
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -182,8 +184,11 @@ async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: 
 
 
 @pytest.mark.long
-async def test_a_signal_ends_the_program_and_frees_the_lock(agent: Agent, tmp_path: Path) -> None:
-    """The status is 143, as for any program that SIGTERM ended."""
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGQUIT"])
+async def test_a_signal_ends_the_program_and_frees_the_lock(
+    agent: Agent, tmp_path: Path, name: str
+) -> None:
+    """The status is that of any program that the signal ended."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     came = tmp_path / "came"
     line = [sys.executable, "-m", "catalog_agent", "lock", "--agent", agent.address, "jobs/1"]
@@ -193,14 +198,57 @@ async def test_a_signal_ends_the_program_and_frees_the_lock(agent: Agent, tmp_pa
         with trio.fail_after(LIMIT_SECONDS):
             while not came.exists():  # noqa: ASYNC110
                 await trio.sleep(0.05)
-            process.terminate()
-            assert 143 == await process.wait()
+            process.send_signal(signal.Signals[name])
+            assert 128 + signal.Signals[name] == await process.wait()
             async with agent.lock("jobs/1"):
                 pass
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs the program setsid")
+async def test_a_program_under_a_lock_reads_from_the_terminal(agent: Agent) -> None:
+    """In the background of that terminal it would be stopped, and keep the lock for ever."""
+    await agent.register(Service("any"))  # by then the node is in the catalog
+    line = ["setsid", "--ctty", sys.executable, "-m", "catalog_agent", "lock", "--pass-stdin"]
+    line += ["--agent", agent.address, "jobs/1", "head", "-n", "1"]
+    ours, theirs = os.openpty()
+    with io.FileIO(ours, "w") as keyboard, io.FileIO(theirs) as terminal:
+        keyboard.write(b"yes\n")
+        with trio.fail_after(LIMIT_SECONDS):
+            done = await trio.run_process(line, stdin=terminal, capture_stdout=True)
+
+    assert b"yes\n" == done.stdout
+
+
+async def test_an_argument_is_stored_as_its_bytes(run: Run, agent: Agent) -> None:
+    """Python passes bytes that are not UTF-8 as surrogates."""
+    assert 0 == (await run("kv", "put", "k", "a\udcff"))[0]
+    assert [b"a\xff"] == [one.value for one in await agent.items("k")]
+
+
+async def test_an_empty_data_centre_is_not_the_local_one(run: Run, agent: Agent) -> None:
+    """It comes from a variable that is not set."""
+    await agent.put("k", b"")
+
+    assert 2 == (await run("kv", "delete", "k", "--dc", ""))[0]
+    assert await agent.get("k") is not None
+
+
+async def test_a_backup_replaces_only_its_own_file(agent: Agent, tmp_path: Path) -> None:
+    """It leaves a link such as /dev/stdout alone, and files with another suffix."""
+    other, link = tmp_path / "backup.tmp", tmp_path / "stdout"
+    other.write_text("kept")
+    link.symlink_to(other)
+
+    await agent.backup(tmp_path / "backup.dc1")
+    with pytest.raises(OSError, match="nothing was written"):
+        await agent.backup(link)
+
+    assert "kept" == link.read_text()
 
 
 async def test_services_are_registered_drained_and_removed(

@@ -22,7 +22,7 @@ import catalog
 from catalog.cluster.requests import Info
 from catalog.config import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
-from catalog_agent.cli.parameters import Agents
+from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
@@ -134,7 +134,7 @@ class Anywhere(Local):
 
     """
 
-    dc: str = ""
+    dc: Name = ""
 
     def _scoped(self, client: catalog.Catalog) -> catalog.Catalog:
         return client.at(self.dc) if self.dc else client

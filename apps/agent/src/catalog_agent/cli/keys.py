@@ -191,9 +191,10 @@ def _text(value: bytes, *, base64: bool) -> str:
 
 def _content(value: str, *, base64: bool) -> bytes:
     """Return the value to write."""
-    data = (
-        _read(value.removeprefix("@")) if value == "-" or value.startswith("@") else value.encode()
-    )
+    if value == "-" or value.startswith("@"):
+        data = _read(value.removeprefix("@"))
+    else:
+        data = value.encode(errors="surrogateescape")  # an argument need not be UTF-8
     if not base64:
         return data
     try:

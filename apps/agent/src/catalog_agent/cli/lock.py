@@ -1,14 +1,15 @@
 """`catalog lock KEY PROGRAM`: a program that runs only while this command holds a lock.
 
-The program is the leader of a process group of its own, so that it can be ended with all that it
-has started. It is ended when the lock is lost, and when this command receives a signal; the lock is
-released only after it has ended.
+The program is the leader of a session of its own, so that it can be ended with all that it has
+started. (A mere process group would be stopped when it reads from the terminal.) It is ended when
+the lock is lost, and when this command receives a signal; the lock is released only after that.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
+import signal
 import socket
 import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -35,7 +36,9 @@ from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group
 
 END_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
-SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS)
+SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS) + (
+    (signal.SIGQUIT,) if hasattr(signal, "SIGQUIT") else ()
+)
 FIRST_SECONDS: Final = 2.0
 """The shortest timeout: enough to create a session and make one attempt."""
 SWITCHES: Final = ("--pass-stdin", "--json", "--help", "-h")
@@ -59,10 +62,10 @@ async def lock(
     CATALOG_LOCK_SESSION and CATALOG_LOCK_TOKEN in its environment. The token is a fencing token: it
     grows with each holder, so the protected resource can refuse an earlier holder.
 
-    The lock is released when the program exits. If the lock is lost, or at SIGINT, SIGTERM or
-    SIGHUP, the program and its children get SIGTERM, and SIGKILL five seconds later. The exit
-    status is the program's (128 + N after signal N), or 5: the lock was not free in time, 6: the
-    lock was lost, 126: the program cannot be started, 127: it was not found.
+    The lock is released when the program exits. If the lock is lost, or at SIGINT, SIGTERM,
+    SIGQUIT or SIGHUP, the program and its children get SIGTERM, and SIGKILL five seconds later.
+    The exit status is the program's (128 + N after signal N), or 5: the lock was not free in time,
+    6: the lock was lost, 126: the program cannot be started, 127: it was not found.
 
     For example: catalog lock --slots 3 crawlers ./crawl.sh
 
@@ -155,7 +158,7 @@ async def _run(line: Sequence[str], environment: Mapping[str, str], *, pass_stdi
             line,
             stdin=None if pass_stdin else subprocess.DEVNULL,
             env={**os.environ, **environment},
-            process_group=0,
+            start_new_session=True,
         )
     except OSError as error:
         text = f"{line[0]} cannot be started: {error.strerror}"
