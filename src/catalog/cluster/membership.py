@@ -228,6 +228,13 @@ class Membership:
     async def _force_leave(self, request: ForceLeave) -> None:
         try:
             await self.gossip.dismiss(request.name)
+        except rumor.NotFailed as error:
+            if request.name in self.gossip.members:
+                raise
+            raise rumor.NotFailed(
+                f"{error}. Gossip forgets failed members, also in a restart: if this one is still "
+                f"a voter, use `catalog operator remove {request.name}`"
+            ) from None
         except rumor.AgentClosed as error:
             raise Unavailable(str(error)) from error
 

@@ -13,7 +13,7 @@ import quorum
 import rumor
 from catalog import Command, Feature, Table
 from catalog.config import SERVERS_MAX
-from catalog.operator import ForceLeave, Health, Peers, Ready
+from catalog.operator import ForceLeave, Health, Peers, Ready, RemovePeer
 from catalog.testing import open_cluster
 from quorumkit.addresses import parse_address
 
@@ -118,6 +118,22 @@ async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_c
         await trio.sleep(5)
         report = await first.ask(Health())
         assert (0, 1) == (report.failure_tolerance, report.tolerance_expected)
+
+
+async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_clock):
+    """All others have restarted since its failure."""
+    async with open_cluster(FEATURE, clients=0) as cluster:
+        await trio.sleep(5)
+        for name in ("s1", "s2", "s3"):
+            await cluster.crash(name)
+        cluster.start_soon("s2")
+        first = await cluster.start("s1")
+        await cluster.leader()
+
+        with pytest.raises(ValueError, match="use `catalog operator remove s3`"):
+            await first.ask(ForceLeave("s3"))
+        await first.ask(RemovePeer("s3"))
+        assert ["s1", "s2"] == await voters_of(first)
 
 
 async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_clock):
