@@ -34,6 +34,7 @@ class Agent(ScopedCatalog):
         super().__init__(node)
         self.node = node
         """The node that runs the standard features."""
+        self._trio_token = trio.lowlevel.current_trio_token()
 
     @property
     def name(self) -> str:
@@ -83,7 +84,9 @@ class Agent(ScopedCatalog):
         return self.node.renew_certificates()
 
     def statistics(self) -> AgentStatistics:
-        """Return numbers for monitoring."""
+        """Return numbers for monitoring. Any thread may call this."""
+        if not trio.lowlevel.in_trio_run():
+            return trio.from_thread.run_sync(self.statistics, trio_token=self._trio_token)
         local = self.node.part(Registrar).local
         return AgentStatistics(
             **asdict(self.node.statistics(), recurse=False),

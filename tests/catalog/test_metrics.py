@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 
 import pytest
+import trio
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -85,3 +86,14 @@ def test_a_node_of_threads_is_scraped_outside_trio(quorum_cluster):
         found = values(generate_latest(registry).decode())
 
     assert ("catalog_replica_age_seconds", "s1") in found
+
+
+async def test_an_agent_is_scraped_from_another_thread(agents):
+    """Its numbers are read in trio's thread."""
+    agent = await agents.start("a", server=True, bootstrap_expect=1)
+    await agent.wait_leader()
+    registry = CollectorRegistry()
+    with exported(agent, registry):
+        text = await trio.to_thread.run_sync(generate_latest, registry)
+
+    assert ("catalog_connections", agent.name) in values(text.decode())
