@@ -128,7 +128,7 @@ class OutlierDetector:
     def failed(
         self, one: Health, failure: Failure, *, is_probe: bool, has_reserve: bool, now: float
     ) -> None:
-        """Record a failure; `has_reserve` is true if some instances are too distant for use."""
+        """Record a failure; `has_reserve` is true if some instances get no requests so far."""
         self._count(one, ERROR)
         one.consecutive += 1
         one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
@@ -141,6 +141,11 @@ class OutlierDetector:
             one.served = one.consecutive < one.own.errors
             self._eject(one, failure, 2 * one.duration if relapsed else 0.0, now)
         self._restore_useless()
+
+    def fails_alone(self, one: Health) -> bool:
+        """Return whether there are other instances, and none has failed at its last attempt."""
+        others = [other.consecutive for other in self.instances if other is not one]
+        return bool(others) and not any(others)
 
     def excuse(self, failed: Collection[Health]) -> None:
         """Undo the ejections by a request that has failed at several instances which had worked."""

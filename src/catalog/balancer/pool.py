@@ -25,7 +25,7 @@ from random import Random
 from typing import Any, Final, Literal
 
 from attrs import define, field, frozen
-from attrs.validators import ge, gt, in_
+from attrs.validators import ge, gt, in_, instance_of
 
 from catalog.balancer.outliers import Failure, Health, OutlierDetector
 from catalog.errors import CatalogError
@@ -102,7 +102,7 @@ class Endpoint:
     name: str
     host: str
     port: int
-    weight: int = field(default=1, kw_only=True, validator=ge(0))
+    weight: int = field(default=1, kw_only=True, validator=[instance_of(int), ge(0)])
     """Its share of the requests, relative to the others; 0: none."""
     tags: tuple[str, ...] = field(default=(), kw_only=True, converter=_strings)
     meta: Mapping[str, str] = field(factory=dict, kw_only=True, hash=False)
@@ -159,6 +159,7 @@ class Attempt:
     started: float
     is_probe: bool
     state: _State = field(repr=False)
+    has_key: bool = False
 
 
 class _Rotation:
@@ -291,8 +292,10 @@ class Pool:
             return
         state.failures += 1
         state.failure = failure
+        # With one key, the other instances get no requests either, and so they are a reserve.
+        has_reserve = self._has_reserve or (attempt.has_key and self._outliers.fails_alone(health))
         self._outliers.failed(
-            health, kind, is_probe=attempt.is_probe, has_reserve=self._has_reserve, now=now
+            health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
         )
 
     def addresses(self) -> set[str]:
@@ -372,7 +375,7 @@ class Pool:
         is_probe = state.health.ejected is not None and state.health.probe_at <= now
         if is_probe:  # the next one is due only if this one takes very long
             state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
-        return Attempt(state.endpoint, now, is_probe, state)
+        return Attempt(state.endpoint, now, is_probe, state, has_key=key is not None)
 
     def _better_of_two(self, first: _State, peers: Sequence[_State], now: float) -> _State:
         """Return the instance whose turn it is, or a less loaded one among its peers."""

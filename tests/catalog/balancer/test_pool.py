@@ -40,7 +40,7 @@ def send(pool, count, *, now=0.0, failing=(), key=None):
     return names
 
 
-def answer(pool, count, errors, *, kind=Failure.SERVER_ERROR, latency=lambda _: 0.05):
+def answer(pool, count, errors, *, kind=Failure.SERVER_ERROR, latency=lambda _: 0.05, key=None):
     """Send a request each 10 ms. Errors come at once, at these rates by instance; count by it."""
     names, running, random = Counter(), [], Random(2)
     for number in range(count):
@@ -48,7 +48,7 @@ def answer(pool, count, errors, *, kind=Failure.SERVER_ERROR, latency=lambda _: 
         for ends, attempt in [one for one in running if one[0] <= now]:
             running.remove((ends, attempt))
             pool.finish(attempt, now=ends)
-        attempt = pool.start(now=now)
+        attempt = pool.start(now=now, key=key)
         name = attempt.endpoint.name
         names[name] += 1
         if random.random() < errors.get(name, 0):
@@ -176,6 +176,30 @@ def test_keys_share_by_weight_and_only_those_of_a_lost_instance_move():
 
     assert 1000 == pytest.approx(Counter(before.values())["2"], abs=80)
     assert {"1"} == {before[key] for key in before if before[key] != after[key]}
+
+
+def test_the_only_key_leaves_an_instance_that_answers_with_errors():
+    """The others have no results with which its errors could be compared."""
+    pool = pool_of(*"abc")
+    (chosen,) = send(pool, 1, key="tenant")
+
+    assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 20
+
+
+@pytest.mark.parametrize("names", ["a", "ab", "abc", "abcdef"])
+def test_a_key_that_fails_everywhere_stays_with_its_instance(names):
+    """One other instance is tried, which shows that the error is common."""
+    pool = pool_of(*names)
+    (chosen,) = send(pool, 1, key="tenant")
+
+    assert answer(pool, 1000, dict.fromkeys(names, 1), key="tenant")[chosen] >= 995
+    assert "" == ejected(pool)
+
+
+def test_a_weight_must_be_an_integer():
+    """Other registries have fractions, with which each request would fail."""
+    with pytest.raises(TypeError, match="weight"):
+        endpoint("a", weight=0.5)
 
 
 def test_keys_are_spread_over_instances_with_the_same_name():
