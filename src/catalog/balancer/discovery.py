@@ -286,7 +286,8 @@ class _ServiceFollower:
                 return
             with suppress(catalog.CatalogError):  # the subscription reports errors
                 own = await _own_instances(self.client, self.balancer.service)
-                if own and not self.answered.is_set() and not self.instances[""]:
+                is_news = own or self.balancer.endpoints  # the last one may have left
+                if is_news and not self.answered.is_set() and not self.instances[""]:
                     self.balancer.update(_endpoint(one, 0, 0.0) for one in own)
                     _report(self.balancer, "no server has answered, so these are the agent's own")
 

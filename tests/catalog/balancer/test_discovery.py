@@ -15,6 +15,7 @@ from catalog import (
     STANDARD,
     AccessConfig,
     AgentConfig,
+    CatalogError,
     ConfigError,
     Service,
     Trust,
@@ -91,6 +92,24 @@ async def test_a_balancer_keeps_its_instances_if_it_starts_again_in_an_outage(au
         await trio.sleep(20)
 
         assert [81, 82] == [one.port for one in web.endpoints]
+
+
+async def test_the_last_instance_of_the_agent_leaves_during_an_outage(autojump_clock):
+    """Another service may take its port."""
+    web = Balancer("web")
+    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
+        node = cluster.nodes["c1"]
+        agent = ScopedCatalog(node)
+        await agent.register(Service("web", port=81))
+        await cluster.crash("s1")
+        node.nursery.start_soon(follow_service, agent, web)
+        await trio.sleep(20)
+        assert 81 == port_of(web)
+
+        with pytest.raises(CatalogError, match="the agent keeps the change"):
+            await agent.deregister("web")
+        await trio.sleep(5)
+        assert not web.endpoints
 
 
 def test_the_registry_says_why_an_instance_is_not_used(agent):
