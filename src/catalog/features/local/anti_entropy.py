@@ -225,7 +225,9 @@ class AntiEntropy:
         if known is not None and request.owner:
             self._end_claim(request.service_id, request.owner)
         if known is None or not request.owner or self._was_last(known, request.owner):
-            self.local.deregister(request.service_id, may_return=bool(request.owner))
+            # An owner that still runs registers it again, which must not end its draining.
+            may_return = bool(request.owner or (known and known.claims))
+            self.local.deregister(request.service_id, may_return=may_return)
         return await self._publish(request.service_id)
 
     def _may_be_held(self, known: Registration) -> bool:

@@ -234,3 +234,13 @@ async def test_a_deregistration_by_the_operator_forgets_draining_and_maintenance
     await agent.deregister("web")
     await agent.register(NEW)
     assert [NEW.port] == await ports(agent)
+
+
+@pytest.mark.parametrize("order", [Drain, Maintain])
+async def test_an_owner_that_outlives_a_deregistration_stays_out_of_use(agent, order):
+    """The operator drains and deregisters it, and it registers again before it is stopped."""
+    await agent.ask(Register(OLD, owner="1"))
+    await agent.ask(order("web"))
+    await agent.deregister("web")
+    await agent.ask(Register(OLD, owner="2"))
+    assert [] == await ports(agent)
