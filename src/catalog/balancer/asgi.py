@@ -27,7 +27,6 @@ from attrs import evolve
 
 import catalog
 from catalog.balancer.connection import AgentAccess, Background, EventLoop
-from catalog.features.local import LocalService
 
 log = logging.getLogger("catalog")
 
@@ -59,7 +58,7 @@ class Registered:
     Args:
         app: the application.
         service: its name and port. The default ID is `NAME-PORT`, or `NAME-ADDRESS-PORT` if it has
-            an address. Without checks it gets a TTL check. All TTL checks get heartbeats as long
+            an address. It gets a TTL check unless it has one. All TTL checks get heartbeats as long
             as the application's event loop runs.
         agent: `host:port` of this machine's agent. This and the next two arguments have the same
             defaults as those of `Balancers`.
@@ -90,11 +89,11 @@ class Registered:
         if service.id == service.name:
             parts = (service.name, service.address, str(service.port))
             service = evolve(service, id="-".join(filter(None, parts)))
-        if not service.checks:
+        if not any(isinstance(one, catalog.TtlCheck) for one in service.checks):
             check = catalog.TtlCheck(
                 TTL_SECONDS, status=catalog.Status.PASSING, deregister_critical_after=REMOVE_SECONDS
             )
-            service = evolve(service, checks=[check])
+            service = evolve(service, checks=[*service.checks, check])
         self.app: Application = app
         self.service = service
         self._access = AgentAccess(agent, trust, token)
@@ -233,11 +232,8 @@ class _Registration:
         async with client.registered(service):
             while True:  # after `NotRegistered` the caller starts again
                 with suppress(catalog.Unavailable, catalog.Indeterminate):  # the agent restarts
-                    if ttls:
-                        await client.heartbeat(service.id)
-                    elif await client.ask(LocalService(service.id)) is None:
-                        raise catalog.NotRegistered(f"the agent has removed {service.id!r}")
-                await trio.sleep(min(ttls, default=TTL_SECONDS) / 3)
+                    await client.heartbeat(service.id)
+                await trio.sleep(min(ttls) / 3)
                 await self._wait_for_application()
 
     async def _wait_for_application(self) -> None:

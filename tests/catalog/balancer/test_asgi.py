@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 
 from catalog import AccessConfig, AgentConfig, Catalog, Service, TcpCheck, TtlCheck, blocking
-from catalog.balancer import Registered
+from catalog.balancer import Registered, asgi
 from catalog.features.local import LocalService
 from catalog.features.local.persistence import REGISTRATIONS
 from tests.catalog.balancer.conftest import event_loop, wait_until
@@ -134,10 +134,13 @@ def test_containers_with_the_same_port_are_different_instances(agent, port):
 
 
 @pytest.mark.long
-def test_a_frozen_application_is_critical_until_it_runs_again(agent, port):
-    """The thread that sends the heartbeats is not frozen."""
+@pytest.mark.parametrize("has_ttl", [True, False], ids=["TTL", "check by the agent"])
+def test_a_frozen_application_is_critical_until_it_runs_again(agent, port, has_ttl, monkeypatch):
+    """The thread that sends the heartbeats is not frozen, and the port still takes connections."""
+    monkeypatch.setattr(asgi, "TTL_SECONDS", 1.0)
     thawed = threading.Event()
-    service = Service("web", port=port, checks=[TtlCheck(1.0)])
+    check = TtlCheck(1.0) if has_ttl else TcpCheck(f"127.0.0.1:{port}", interval=2)
+    service = Service("web", port=port, checks=[check])
     with serving(Registered(nothing, service, agent=agent.address)) as loop:
         wait_until(lambda: agent.lookup("web").instances)
         loop.call_soon_threadsafe(thawed.wait)
