@@ -135,6 +135,7 @@ class Connection(sqlite3.Connection, ABC):
 
     def dispose(self) -> None:
         """Close the connection, and roll back what is not committed."""
+        self._end_call()  # while a cursor has a statement, SQLite would keep the transaction
         super().close()
 
     def _begin_call(self) -> None:

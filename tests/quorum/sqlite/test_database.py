@@ -216,6 +216,25 @@ def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, monke
     machine.close()
 
 
+def test_a_machine_that_a_command_has_stopped_leaves_no_lock(tmp_path):
+    """The error keeps the command's cursor alive, while the same process starts the next server."""
+
+    class Starved(Shop):
+        @command
+        def add(self, name: str) -> int:
+            rows = self.db.execute("INSERT INTO codes VALUES (?) RETURNING code", (name,))
+            raise MemoryError(rows)
+
+    machine = start(tmp_path, Starved)
+    with pytest.raises(MemoryError) as _kept:
+        apply(machine, 1, encode(Shop.add, "a"))
+    machine.close()
+    machine = start(tmp_path)
+    apply(machine, 1, encode(Shop.add, "a"))
+    assert (["a"], []) == (names(machine), select(machine, "SELECT * FROM codes"))
+    machine.close()
+
+
 @pytest.mark.parametrize("conflict", ["ABORT", "ROLLBACK"])
 def test_a_table_that_was_undone_stops_no_server(conflict):
     """The next change of the schema gets the same version as the one that created the table."""
