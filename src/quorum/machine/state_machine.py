@@ -77,10 +77,11 @@ class StateMachine(ABC):
         """Return the whole state, from which `restore` can rebuild an equal state machine.
 
         Nothing is applied until this returns, so it should be quick. A large state is returned as
-        an iterator of chunks, a generator for instance, which is consumed in a worker thread while
-        `apply` and `restore` continue. It must not see their changes: let it hold copies, or
-        references to immutable data (copy on write). Chunk boundaries do not matter. An error in it
-        or from here is logged: the server goes on, and its log grows until a snapshot succeeds.
+        an iterator of chunks, which is consumed in a worker thread while `apply` and `restore`
+        continue. It must not see their changes: give it copies, or references to immutable data
+        (copy on write). So this method may return a generator, but cannot `yield` itself. Chunk
+        boundaries do not matter. An error in the iterator or from here is logged: the server goes
+        on, and its log grows until a snapshot succeeds.
         """
 
     @abstractmethod
@@ -265,7 +266,12 @@ def _check_methods(machine: object, interface: type) -> None:
                 f"{where} is async, but a machine cannot wait: do the slow work first, then "
                 "propose a command with its result"
             )
-        if inspect.isgeneratorfunction(method) and name not in ("snapshot", "state_digest"):
+        if inspect.isgeneratorfunction(method) and name in ("snapshot", "state_digest"):
+            raise ConfigError(
+                f"{where} is a generator, so it would begin only after further commands, and "
+                "include them: copy the state in it, and return an iterator over that copy"
+            )
+        if inspect.isgeneratorfunction(method):
             raise ConfigError(f"{where} is a generator, so it would never run: remove its `yield`")
         parameters = list(inspect.signature(declared).parameters)[1:]
         if not _accepts(method, parameters):

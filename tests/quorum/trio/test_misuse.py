@@ -99,6 +99,22 @@ class NeverRestored(Journal):
         yield
 
 
+class Late(Journal):
+    """A machine whose snapshot would include later commands, which a restart applies again."""
+
+    def snapshot(self):
+        """Read the state at the first `next`."""
+        yield super().snapshot()
+
+
+class LateDigest(Journal):
+    """A machine whose replicas would seem to differ."""
+
+    def state_digest(self):
+        """Read the state at the first `next`."""
+        yield self.snapshot()
+
+
 class Moving(Journal):
     """A machine whose `migrate` means something else: an upgrade would stop all servers."""
 
@@ -135,6 +151,8 @@ class Forgetful:
         (NeverSynced(), "NeverSynced.sync is async, but a machine cannot wait"),
         (Streaming(), "Streaming.snapshot is async, but a machine cannot wait"),
         (NeverRestored(), "NeverRestored.restore is a generator"),
+        (Late(), "Late.snapshot is a generator, so it would begin only after further commands"),
+        (LateDigest(), "LateDigest.state_digest is a generator"),
         (Moving(), r"Moving.migrate cannot be called as `migrate\(version\)`"),
         (Unthreaded(), "Unthreaded.in_thread is a method, must be an attribute"),
         (Large(), "Large.is_large is True, must be a method"),

@@ -182,6 +182,9 @@ async def test_a_snapshot_gets_time_for_its_size_and_for_its_machine(autojump_cl
 
     class Large(Padded):
         def snapshot(self):
+            return self.chunks()
+
+        def chunks(self):
             yield bytes(16 << 20)
             for _ in range(20):
                 trio.from_thread.run_sync(autojump_clock.jump, 1)
