@@ -11,7 +11,7 @@ import trio
 from attrs import frozen
 
 from catalog.errors import Indeterminate, SessionLost, Unavailable
-from catalog.node.feature import Feature
+from catalog.node.feature import Feature, check_features
 from catalog.node.running import RunningNode
 from catalog.testing.cluster import Cluster, Configure, open_cluster
 from quorumkit.simulation.faults import describe_partition, disturb
@@ -70,9 +70,7 @@ def simulate(
 
     """
     require_valid(seconds=seconds, servers=servers)
-    for feature in features:
-        if not isinstance(feature, Feature):
-            raise TypeError(f"{feature!r:.100} is not a `Feature`: put it into one, and give that")
+    check_features(features)
 
     async def play(run: Run) -> None:
         async with open_cluster(
