@@ -31,6 +31,7 @@ COMMANDS = (
     [
         ("", "a command is missing"),
         ("frobnicate", 'Unknown command "frobnicate"'),
+        ("help", " and others; see catalog --help"),
         ("agent --bnd 127.0.0.1:1", "Did you mean --bind?"),
         ("agent --boot 3", "--boot"),  # a later flag must not change what a script means
         ("agent --bind nowhere", "must be host:port"),
@@ -109,6 +110,13 @@ def test_help_lists_every_command_and_every_exit_status(capsys: Capture) -> None
     assert all(re.search(rf"^. {command} +[A-Z]", out, re.MULTILINE) for command in COMMANDS)
     assert all(f" {status} " in out for status in (0, 1, 2, 3, 4))
     assert "Examples:" in out
+
+
+def test_subcommands_have_a_heading_of_their_own(capsys: Capture) -> None:
+    """They do not inherit the heading of `--help` and `--version`."""
+    assert 0 == main(["kv", "--help"])
+
+    assert "─ Commands ─" in capsys.readouterr().out
 
 
 @pytest.mark.long

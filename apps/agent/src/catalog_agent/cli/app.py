@@ -83,7 +83,8 @@ def run(words: Sequence[str]) -> int:
     try:
         command, bound, _ = app.parse_args(list(words), print_error=False, exit_on_error=False)
     except CycloptsError as error:
-        raise Failure(f"{where}{sentence(error).rstrip('., ')}; {advice}", USAGE) from None
+        text = sentence(error).replace(", ...", " and others").rstrip("., ")
+        raise Failure(f"{where}{text}; {advice}", USAGE) from None
     try:
         return _call(command, bound)
     except Failure as failure:
@@ -103,11 +104,12 @@ def build_app(command: str = "") -> App:
         name="catalog",
         help="Run and query the agents of a service registry.",
         help_epilogue="" if command in known else EPILOGUE,
-        group_commands=groups["This program"],
         version=version_line,
         version_flags=() if command in known else "--version",
         default_parameter=Parameter(negative=(), show_default=lambda value: value or None),
     )
+    for flag in (*app.help_flags, *app.version_flags):
+        app[flag].group = groups["This program"]
     for name, (place, group) in known.items():
         app.command(place, name=name, group=group)
     if command not in known:
