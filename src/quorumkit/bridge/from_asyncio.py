@@ -123,11 +123,17 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
     def __init__(self, callers: AsyncioCallers, manager: AbstractAsyncContextManager[T]) -> None:
         self._callers = callers
         self._task = ContextTask(manager, callers.portal, self._cancel_soon)
-        self._exiting = self._cancelled = False
+        self._was_entered = self._exiting = self._cancelled = False
         self._value: T | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> T:
+        if self._was_entered:
+            raise RuntimeError(
+                "this context manager has been entered before, so the block did not run: make a "
+                "new one for each block, as in `async with hold(lock)`"
+            )
+        self._was_entered = True
         body = asyncio.current_task()
         assert body is not None, "coroutines run in tasks"
         self._body, self._cancelled_before = body, body.cancelling()

@@ -385,6 +385,35 @@ def test_a_thread_refuses_an_async_job():
         lead(lock, asyncio.sleep)
 
 
+def test_a_thread_refuses_a_job_that_yields():
+    """It would never run, and `leading` would keep the lock."""
+
+    def job(token):
+        yield token
+
+    with (
+        blocking.open_replica("ann", Lock(), **alone()) as lock,
+        pytest.raises(TypeError, match="generator"),
+    ):
+        lead(lock, job)
+
+
+def test_asyncio_refuses_a_second_block_of_one_hold():
+    """It may be mistaken for an `asyncio.Lock`. The first block and the server go on."""
+
+    async def main():
+        async with aio.open_replica("ann", Lock(), **alone()) as lock:
+            shared = hold(lock)
+            async with shared as token:
+                with pytest.raises(RuntimeError, match="entered before"):
+                    await asyncio.create_task(shared.__aenter__())
+                assert token == await lock.read(lambda it: it.token)
+                token.check()
+            assert await lock.read(Lock.is_free)
+
+    asyncio.run(main())
+
+
 def test_a_thread_waits_for_an_item():
     """A wait that times out takes nothing."""
     with blocking.open_replica("ann", Queue[int](), **alone()) as items:
