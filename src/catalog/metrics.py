@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
+import trio
+
 import quorum
 from catalog.statistics import Gauge, NodeStatistics
 from quorumkit.bridge.callers import Facade
@@ -53,7 +55,10 @@ class AgentCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """See `prometheus_client.registry.Collector.collect`."""
-        statistics = self._agent.statistics()
+        try:
+            statistics = self._agent.statistics()
+        except trio.RunFinishedError:  # an error would hide the registry's other metrics, too
+            return
         yield from _of_agent(self._agent.name, statistics)
         yield from families(self._agent.name, statistics.gossip, prefix="catalog_")
         if statistics.gossip_wan is not None:

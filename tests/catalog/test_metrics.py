@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import quorum.metrics
-from catalog import Service, TtlCheck, connect
+from catalog import AgentConfig, Service, TtlCheck, connect, open_node
 from catalog.cluster.requests import Metrics
 from catalog.features.kv import KV
 from catalog.metrics import exported
@@ -97,3 +97,15 @@ async def test_an_agent_is_scraped_from_another_thread(agents):
         text = await trio.to_thread.run_sync(generate_latest, registry)
 
     assert ("catalog_connections", agent.name) in values(text.decode())
+
+
+def test_a_node_whose_event_loop_has_ended_does_not_fail_the_scrape():
+    """The registry may have other metrics."""
+
+    async def run():
+        async with open_node(AgentConfig.dev(name="n1", bind="127.0.0.1:0")) as node:
+            return node
+
+    registry = CollectorRegistry()
+    with exported(trio.run(run), registry):
+        assert b"" == generate_latest(registry)

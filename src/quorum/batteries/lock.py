@@ -291,6 +291,7 @@ def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float =
 
     A caller that is cancelled while it waits takes nothing. The lock is released only after the
     block has ended. During an outage, the release follows when a majority answers again.
+    The lock is not reentrant: a block that asks for it again waits for ever.
 
     With `quorum.blocking` write a plain `with`. A thread cannot be cancelled, so it calls
     `token.check()` before each step, and gets the errors when its block ends.
