@@ -33,7 +33,7 @@ SIGNS_MIN = 6
 """Signs in a row that prove a fault. Fewer occur by chance where a third of all packets is lost."""
 
 WITNESSES_MIN = 3
-"""Members with which streams must have failed; in a smaller cluster all others."""
+"""Members with which streams must have failed; in a smaller cluster most others."""
 
 CALM_INTERVALS = 12
 """Exchange intervals without a sign before a reported fault of streams can be disproved. Streams to
@@ -53,7 +53,8 @@ def on_report(state: State, source: Address, report: StreamFailed) -> None:
     if not report.is_answer:
         _send(state, source, report.source, is_answer=True)
     fault = Fault.STREAMS_OUT if report.is_answer else Fault.STREAMS_IN
-    note_sign(state, fault, report.source, witnesses=min(WITNESSES_MIN, state.members.others))
+    witnesses = min(WITNESSES_MIN, state.members.others // 2 + 1)
+    note_sign(state, fault, report.source, witnesses=witnesses)
 
 
 def on_exchange_completed(state: State, fault: Fault) -> None:

@@ -106,8 +106,11 @@ def replace_record(state: State, peer: Peer, *, spread: bool = True) -> None:
             state.awareness.note_alive(name)
         state.awareness.silent.pop(name, None)
     if peer.health in LIVE:
-        if held is not None and held.health is Health.DEAD and held.run_id == peer.run_id:
-            _repeat_leaves(state, name)
+        if held is not None and held.health is Health.DEAD:
+            if held.run_id == peer.run_id:
+                _repeat_leaves(state, name)
+            else:  # if TCP is blocked, no exchange tells the new process about this member
+                state.send_items(peer.address, name, update_of(state.members.myself))
         state.schedule.cancel((Due.REAP, name))
         state.corrected.pop(name, None)
     elif name != state.me:

@@ -222,6 +222,44 @@ async def test_a_member_without_streams_returns_after_a_partition(autojump_clock
         assert (1, 1) == victim.account
 
 
+@pytest.mark.long
+async def test_a_member_without_streams_returns_to_members_that_restarted(autojump_clock, firewall):
+    """They answer its pings, but have never heard of it."""
+    async with open_cluster() as cluster:
+        *others, victim = await cluster.boot(5)
+        firewall.update({Fault.STREAMS_IN, Fault.STREAMS_OUT})
+        cluster.network.cut([VICTIM])
+        await trio.sleep(60)
+        await cluster.kill(*others)
+        others = await cluster.boot(4, random=Random(5))
+        await others[0].agent.broadcast("missed")
+        await trio.sleep(15)
+        cluster.network.heal()
+        await trio.sleep(60)
+
+        assert [5] * 5 == [len(member.agent.living()) for member in (*others, victim)]
+        assert (0, 1) == victim.account
+
+
+@pytest.mark.long
+async def test_a_firewall_between_two_pairs_is_reported(autojump_clock, monkeypatch):
+    """No member has three others with which its streams fail."""
+    dial, pair = MemoryPort.dial, {"10.0.0.1", "10.0.0.2"}
+
+    async def filtered_dial(port, to):
+        if (port.address[0] in pair) != (to[0] in pair):
+            await trio.sleep_forever()
+        return await dial(port, to)
+
+    async with open_cluster() as cluster:
+        members = await cluster.boot(4)
+        monkeypatch.setattr(MemoryPort, "dial", filtered_dial)
+        await members[0].agent.publish("large", bytes(4_000))
+        await trio.sleep(200)
+
+        assert any(causes(member) for member in members)
+
+
 async def test_an_address_may_be_a_list(autojump_clock):
     """A pair has this form when it comes from a file of settings."""
     async with open_cluster() as cluster:

@@ -42,8 +42,12 @@ class Cluster:
     network: MemoryNetwork = field(factory=MemoryNetwork)
 
     async def start(self, number: int, **arguments: Any) -> Watched:
-        """Start a member, with the same random choices at each start."""
-        usual = {"seeds": ["10.0.0.1:7946"], "open_port": self.network.open_port}
+        """Start a member, by default with the same random choices at each start."""
+        usual = {
+            "seeds": ["10.0.0.1:7946"],
+            "open_port": self.network.open_port,
+            "random": Random(number),
+        }
         member: Watched = await self.nursery.start(self._run, number, usual | arguments)
         return member
 
@@ -62,12 +66,10 @@ class Cluster:
     async def _run(
         self, number: int, arguments: dict[str, Any], *, task_status: trio.TaskStatus[Watched]
     ) -> None:
-        bind, random = f"10.0.0.{number + 1}:7946", Random(number)
+        bind = f"10.0.0.{number + 1}:7946"
         with trio.CancelScope() as scope:
             async with (
-                open_agent(
-                    f"m{number}", cluster="c", bind=bind, random=random, **arguments
-                ) as agent,
+                open_agent(f"m{number}", cluster="c", bind=bind, **arguments) as agent,
                 agent.subscribe() as events,
             ):
                 member = Watched(agent, scope)
