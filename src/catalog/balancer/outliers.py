@@ -110,15 +110,19 @@ class OutlierDetector:
         """True if an ejection has begun or ended; the reader resets it."""
         self._ejection, self._ejection_max = ejection, ejection_max
         self._total = Counts()
+        self._failing: set[Health] = set()
+        """The instances that have answered with an error since the last success of any instance."""
 
     def update(self, instances: Sequence[Health]) -> None:
         """Replace the instances."""
         self.instances = instances
+        self._failing.intersection_update(instances)
         self._limit_ejections()
 
     def succeeded(self, one: Health, *, started: float, now: float) -> None:
         """Record the success of an attempt that began at `started`."""
         self._count(one, SUCCESS)
+        self._failing.clear()
         one.consecutive = 0
         one.unanswered -= one.unanswered / REQUEST_VOLUME
         if one.ejected and started >= one.changed_at:
@@ -130,6 +134,8 @@ class OutlierDetector:
     ) -> None:
         """Record a failure; `has_reserve` is true if some instances get no requests so far."""
         self._count(one, ERROR)
+        if failure is Failure.SERVER_ERROR:
+            self._failing.add(one)
         one.consecutive += 1
         one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
         if one.ejected:
@@ -143,9 +149,8 @@ class OutlierDetector:
         self._restore_useless()
 
     def fails_alone(self, one: Health) -> bool:
-        """Return whether there are other instances, and none has failed at its last attempt."""
-        others = [other.consecutive for other in self.instances if other is not one]
-        return bool(others) and not any(others)
+        """Return whether no other instance has answered with an error since the last success."""
+        return self._failing <= {one}
 
     def excuse(self, failed: Collection[Health]) -> None:
         """Undo the ejections by a request that has failed at several instances which had worked."""

@@ -186,6 +186,26 @@ def test_the_only_key_leaves_an_instance_that_answers_with_errors():
     assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 20
 
 
+def test_the_only_key_leaves_a_failing_instance_after_a_common_error_has_ended():
+    """The instance that was tried then has had no request since, and so no success."""
+    pool = pool_of(*"abc")
+    (chosen,) = send(pool, 1, key="tenant")
+    answer(pool, 100, dict.fromkeys("abc", 1), key="tenant")
+    answer(pool, 200, {}, key="tenant")
+
+    assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 20
+
+
+def test_the_only_key_leaves_a_failing_instance_while_another_is_dead():
+    """The dead one does not show that the error is common."""
+    pool = pool_of(*"abc")
+    (dead,) = send(pool, 1, key="tenant")
+    send(pool, 1, failing=[dead], key="tenant")
+    (chosen,) = send(pool, 1, key="tenant")
+
+    assert answer(pool, 90, {chosen: 1}, key="tenant")[chosen] < 20
+
+
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcdef"])
 def test_a_key_that_fails_everywhere_stays_with_its_instance(names):
     """One other instance is tried, which shows that the error is common."""
