@@ -88,6 +88,8 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
 
 
 def _why_no_leader(statistics: Statistics) -> str:
+    if statistics.stopped:
+        return "this server has stopped"
     if statistics.lost:
         return describe_loss(statistics.lost)
     if statistics.awaited_cluster:

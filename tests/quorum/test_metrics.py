@@ -16,6 +16,7 @@ from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
 from quorum.blocking import open_replica
 from quorum.config import tuned
+from quorum.health import check
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.testing import open_cluster
 from quorum.trio.counters import Counters
@@ -142,3 +143,25 @@ def test_every_counter_has_a_help_and_every_name_is_documented():
     text = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
     names = (*GAUGES, *(f"{name}_total" for name in COUNTERS), "role", "match_index", "voters")
     assert [] == [name for name in names if f"`{name}`" not in text]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_stopped_leader_neither_leads_nor_is_ready(autojump_clock, monkeypatch, fails):
+    """Otherwise a dashboard shows two leaders, and a load balancer keeps a dead server."""
+    storage, registry = MemoryStorage(members=Members(voters=("ann",))), CollectorRegistry()
+    links = MemoryNetwork().link("ann")
+    with pytest.raises(ZeroDivisionError) if fails else ExitStack():
+        async with quorum.open_replica("ann", Counter(), storage=storage, links=links) as counter:
+            await counter.do(Counter.add, 1)
+            server = counter.server
+            assert check(server.statistics()).ready
+            if fails:
+                monkeypatch.setattr(server._loop, "_turn", lambda _: 1 / 0)
+                server.submit(b"")
+                await trio.sleep_forever()
+    readiness = check(server.statistics())
+    assert (False, "this server has stopped") == (readiness.ready, readiness.why)
+    assert not server.is_leader
+    with exported(server, registry):
+        found = samples(registry)
+    assert (0, 0) == (found["quorum_role", "ann", "leader"], found["quorum_has_leader", "ann"])

@@ -121,6 +121,7 @@ class Loop:
         """An event that is set, and then replaced, at each new announcement."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
+        self.is_closed = False
         self._idle = False
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._now = trio.lowlevel.current_clock().current_time
@@ -154,7 +155,7 @@ class Loop:
 
     def close(self, error: MakeError) -> None:
         """Stop the loop, and fail all pending and future requests."""
-        self._idle = False
+        self.is_closed, self._idle = True, False
         self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
         self.lease_reads.close()
         self.pending.close(error)

@@ -338,6 +338,8 @@ class Server:
     def statistics(self) -> Statistics:
         """Return the core's state, for monitoring and tests."""
         statistics = self._loop.core.statistics()
+        if self._loop.is_closed:
+            statistics = _after_stop(statistics)
         return self.amend_statistics(statistics) if self.amend_statistics else statistics
 
     def counters(self) -> Counters:
@@ -367,6 +369,22 @@ class Server:
             await self._loop.announcement.wait()
             self._pending.raise_if_closed()
         return self._loop.announced
+
+
+def _after_stop(statistics: Statistics) -> Statistics:
+    """Return the last statistics of a core, without its leader and what only a leader knows."""
+    return attrs.evolve(
+        statistics,
+        stopped=True,
+        role=Role.FOLLOWER,
+        leader=None,
+        match=(),
+        contacts=(),
+        lease_end=-inf,
+        versions=(),
+        other_releases=(),
+        oldest_voter=None,
+    )
 
 
 def _exchanged(

@@ -81,6 +81,8 @@ class Statistics:
     """This server has no data, and still asks the others whether a cluster exists."""
     promotes_learners: bool = False
     """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
+    stopped: bool = False
+    """The server has stopped or failed. It is then a follower that knows no leader."""
 
 
 def statistics_of(state: State) -> Statistics:
