@@ -569,6 +569,8 @@ async def test_pending_calls_fail_when_the_agent_closes(
         ({"name": "a", "keyring": bytes(16)}, "must be a `Keyring`"),
         ({"name": "a", "seeds": "127.0.0.1:1,nowhere"}, "not host:port"),
         ({"name": "a", "bind": "127.0.0.1"}, "bind: .* is not host:port"),
+        ({"name": "a", "bind": 7946}, "bind: 7946 is not host:port"),
+        ({"name": "a", "bind": ("::1", 0, 0, 0)}, "bind: .* is not host:port"),
         ({"name": "a", "bind": ("::1", 0), "advertise": ("127.0.0.1", 1)}, "IPv6"),
         ({"name": "a", "bind": ("127.0.0.1", 0), "advertise": ("::1", 1)}, "IPv4"),
     ],

@@ -242,6 +242,24 @@ async def test_a_member_without_streams_returns_to_members_that_restarted(autoju
 
 
 @pytest.mark.long
+async def test_a_quick_restart_without_streams_waits_for_them(autojump_clock, caplog, firewall):
+    """This is a limit that the guarantees state: the member knows only itself until then."""
+    async with open_cluster() as cluster:
+        ann, *_, victim = await cluster.boot(5)
+        firewall.update({Fault.STREAMS_IN, Fault.STREAMS_OUT})
+        await cluster.kill(victim)
+        victim = await cluster.start(4, random=Random(5))
+        await trio.sleep(30)
+        assert ["m4"] == victim.agent.living()
+        assert "m4" in ann.agent.living()
+        assert any("m4" in text and "join" in text for text in warnings(caplog))
+        firewall.clear()
+        await trio.sleep(60)
+
+        assert len(victim.agent.living()) == 5
+
+
+@pytest.mark.long
 async def test_a_firewall_between_two_pairs_is_reported(autojump_clock, monkeypatch):
     """No member has three others with which its streams fail."""
     dial, pair = MemoryPort.dial, {"10.0.0.1", "10.0.0.2"}
