@@ -165,17 +165,18 @@ class SnapshotTaker:
         while not self._closed:
             self.disk_work = None
             try:
-                chunk = next(chunks, None)
-                if not isinstance(chunk, bytes | None):
+                chunk = next(chunks)
+                if not isinstance(chunk, bytes):
                     raise TypeError(f"a chunk is bytes, not {type(chunk).__name__}")  # noqa: TRY301 - an error of the machine like any other
+            except StopIteration:
+                self.disk_work = DiskWork(size)
+                return
             except ChildLost:
                 raise
             except Exception as error:
                 raise _not_taken(error) from error
-            size += len(chunk or b"")
+            size += len(chunk)
             self.disk_work = DiskWork(size)
-            if chunk is None:
-                return
             yield chunk
         raise _Abandoned
 

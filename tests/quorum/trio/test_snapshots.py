@@ -159,13 +159,23 @@ def mixes(commands: tuple[bytes, ...]) -> Iterator[Any]:
     yield commands[0].decode()
 
 
+def skips(commands: tuple[bytes, ...]) -> Iterator[Any]:
+    """Yield None, which must not pass for the end of the snapshot."""
+    yield from (commands[0], None, *commands[1:])
+
+
 def nothing(_: tuple[bytes, ...]) -> Any:
     """Return None, like a method that lacks its `return`."""
 
 
 @pytest.mark.parametrize(
     ("lines", "complaint"),
-    [(breaks, "KeyError"), (mixes, "a chunk is bytes, not str"), (nothing, "not iterable")],
+    [
+        (breaks, "KeyError"),
+        (mixes, "a chunk is bytes, not str"),
+        (skips, "a chunk is bytes, not NoneType"),
+        (nothing, "not iterable"),
+    ],
 )
 async def test_a_state_without_a_snapshot_stops_nothing(make_storage, lines, complaint, caplog):
     """The machine fails to make one: the log keeps everything, for this run and the next one."""
