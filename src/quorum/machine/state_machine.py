@@ -261,17 +261,19 @@ def _check_methods(machine: object, interface: type) -> None:
                 f"{where} is {method!r:.100}, must be a method as in quorum.{interface.__name__}: "
                 "define it with `def`, or give yours another name"
             )
-        if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+        layers = method, inspect.unwrap(method)  # a decorator hides the kind of a function
+        is_generator = any(map(inspect.isgeneratorfunction, layers))
+        if any(inspect.iscoroutinefunction(f) or inspect.isasyncgenfunction(f) for f in layers):
             raise ConfigError(
                 f"{where} is async, but a machine cannot wait: do the slow work first, then "
                 "propose a command with its result"
             )
-        if inspect.isgeneratorfunction(method) and name in ("snapshot", "state_digest"):
+        if is_generator and name in ("snapshot", "state_digest"):
             raise ConfigError(
                 f"{where} is a generator, so it would begin only after further commands, and "
                 "include them: copy the state in it, and return an iterator over that copy"
             )
-        if inspect.isgeneratorfunction(method):
+        if is_generator:
             raise ConfigError(f"{where} is a generator, so it would never run: remove its `yield`")
         parameters = list(inspect.signature(declared).parameters)[1:]
         if not _accepts(method, parameters):

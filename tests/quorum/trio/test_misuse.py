@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 import time
+from functools import wraps
 
 import pytest
 import trio
@@ -115,6 +116,25 @@ class LateDigest(Journal):
         yield self.snapshot()
 
 
+def traced(method):
+    """Wrap a method in a plain function, as a tracer does."""
+    return wraps(method)(lambda *arguments: method(*arguments))  # noqa: PLW0108 - it hides the kind
+
+
+class Traced(Journal):
+    """A machine that would be empty after a restart."""
+
+    @traced
+    async def restore(self, snapshot):
+        """Never be awaited."""
+
+
+class TracedLate(Journal):
+    """A machine like `Late`, whose generator a decorator hides."""
+
+    snapshot = traced(Late.snapshot)
+
+
 class Moving(Journal):
     """A machine whose `migrate` means something else: an upgrade would stop all servers."""
 
@@ -153,6 +173,8 @@ class Forgetful:
         (NeverRestored(), "NeverRestored.restore is a generator"),
         (Late(), "Late.snapshot is a generator, so it would begin only after further commands"),
         (LateDigest(), "LateDigest.state_digest is a generator"),
+        (Traced(), "Traced.restore is async"),
+        (TracedLate(), "TracedLate.snapshot is a generator"),
         (Moving(), r"Moving.migrate cannot be called as `migrate\(version\)`"),
         (Unthreaded(), "Unthreaded.in_thread is a method, must be an attribute"),
         (Large(), "Large.is_large is True, must be a method"),
