@@ -110,13 +110,13 @@ class OutlierDetector:
         """True if an ejection has begun or ended; the reader resets it."""
         self._ejection, self._ejection_max = ejection, ejection_max
         self._total = Counts()
-        self._failing: set[Health] = set()
-        """The instances that have answered with an error since the last success of any instance."""
+        self._failing: dict[Health, float] = {}
+        """The time of each instance's last error answer since the last success of any instance."""
 
     def update(self, instances: Sequence[Health]) -> None:
         """Replace the instances."""
         self.instances = instances
-        self._failing.intersection_update(instances)
+        self._failing = {one: self._failing[one] for one in instances if one in self._failing}
         self._limit_ejections()
 
     def succeeded(self, one: Health, *, started: float, now: float) -> None:
@@ -135,7 +135,7 @@ class OutlierDetector:
         """Record a failure; `has_reserve` is true if some instances get no requests so far."""
         self._count(one, ERROR)
         if failure is Failure.SERVER_ERROR:
-            self._failing.add(one)
+            self._failing[one] = now
         one.consecutive += 1
         one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
         if one.ejected:
@@ -148,9 +148,13 @@ class OutlierDetector:
             self._eject(one, failure, 2 * one.duration if relapsed else 0.0, now)
         self._restore_useless()
 
-    def fails_alone(self, one: Health) -> bool:
-        """Return whether no other instance has answered with an error since the last success."""
-        return self._failing <= {one}
+    def fails_alone(self, one: Health, now: float) -> bool:
+        """Return whether no other instance has answered with an error since the last success.
+
+        Old errors do not count, because an instance without requests cannot show its recovery.
+        """
+        since = now - self._ejection_max
+        return all(other is one or at < since for other, at in self._failing.items())
 
     def excuse(self, failed: Collection[Health]) -> None:
         """Undo the ejections by a request that has failed at several instances which had worked."""

@@ -293,7 +293,8 @@ class Pool:
         state.failures += 1
         state.failure = failure
         # With one key, the other instances get no requests either, and so they are a reserve.
-        has_reserve = self._has_reserve or (attempt.has_key and self._outliers.fails_alone(health))
+        fails_alone = attempt.has_key and self._outliers.fails_alone(health, now)
+        has_reserve = self._has_reserve or fails_alone
         self._outliers.failed(
             health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
         )

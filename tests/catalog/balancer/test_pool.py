@@ -196,6 +196,15 @@ def test_the_only_key_leaves_a_failing_instance_after_a_common_error_has_ended()
     assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 20
 
 
+def test_the_only_key_leaves_an_instance_that_alone_does_not_recover_from_a_common_error():
+    """No request has succeeded in between, so only another trial can show it."""
+    pool = pool_of(*"abc", ejection_max=2)
+    (chosen,) = send(pool, 1, key="tenant")
+    answer(pool, 100, dict.fromkeys("abc", 1), key="tenant")
+
+    assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 350
+
+
 def test_the_only_key_leaves_a_failing_instance_while_another_is_dead():
     """The dead one does not show that the error is common."""
     pool = pool_of(*"abc")
