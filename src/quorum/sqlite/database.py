@@ -42,7 +42,8 @@ class Database:
         Override this. Functions must be deterministic, and equal on all servers. It may also set
         `row_factory`, a trace callback, and the pragmas `cache_size`, `temp_store`,
         `recursive_triggers` and `foreign_keys = ON`. Anything else, such as another pragma or the
-        use of a table, raises `ConfigError` at the start.
+        use of a table, raises `ConfigError` at the start. No index or virtual column may use its
+        functions or collations.
         """
 
     @command(name="_quorum_pause")

@@ -269,6 +269,8 @@ class DatabaseMachine(StoredSessions):
                 f"created with, so this server stops: make the change in a `@migration`, and keep "
                 f"the schema at {values[_Key.SQL_SCHEMA]!r:.2000}"
             )
+        if problem := writer.index_problem():  # this release replaces a function of SQLite
+            raise MachineTooOld(f"this server stops, and needs its earlier release: {problem}")
         if values.get(_Key.INDEXED_BY) != commands.build:
             self._reindex()
         commands.state = bound(commands.state, db=writer, _calls=commands)

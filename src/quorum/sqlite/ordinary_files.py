@@ -7,14 +7,21 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Any, Final
 
 from quorum.core.messages import Members, SnapshotMark
 from quorum.errors import ConfigError, StorageError
 from quorum.sqlite.database import Database
 from quorum.sqlite.machine import VERSION_QUERY, create_state_table
 from quorum.sqlite.preparation import call_prepare
-from quorum.sqlite.rules import ROWID_RESERVED, check_foreign_keys, last_rowid_query, schema_problem
+from quorum.sqlite.rules import (
+    ROWID_RESERVED,
+    added_functions,
+    check_foreign_keys,
+    index_problem,
+    last_rowid_query,
+    schema_problem,
+)
 from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import Draft
@@ -117,10 +124,16 @@ def _adopt(path: Path, kind: type[Database]) -> int:
     """Check that a file keeps the rules of a `Database`, add our table, and return its version."""
     with closing(sqlite3.Connection(path)) as db:
         call_prepare(kind.prepare_connection, db)
-        definitions = db.execute("SELECT sql FROM sqlite_schema WHERE type = 'table'").fetchall()
+
+        def run(sql: str) -> list[Any]:
+            return db.execute(sql).fetchall()
+
+        if problem := index_problem(run, added_functions(run)):
+            raise sqlite3.NotSupportedError(problem)
+        definitions = run("SELECT sql FROM sqlite_schema WHERE type = 'table'")
         if problem := schema_problem([sql for (sql,) in definitions], set()):
             raise sqlite3.NotSupportedError(problem)
-        if db.execute(last_rowid_query(lambda sql: db.execute(sql).fetchall())).fetchall():
+        if run(last_rowid_query(run)):
             raise sqlite3.NotSupportedError(ROWID_RESERVED)
         check_foreign_keys(db.execute("PRAGMA foreign_key_check").fetchmany(1))
         version = _version_of(db)

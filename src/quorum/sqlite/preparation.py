@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from quorum.errors import ConfigError
@@ -16,7 +17,7 @@ Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
 """See `Database.prepare_connection`."""
 
 _METHODS: Final = frozenset(
-    {"create_function", "create_aggregate", "create_window_function", "create_collation"}
+    {"create_function", "create_aggregate", "create_window_function"}
     | {"enable_load_extension", "load_extension", "set_trace_callback"}
     | {"cursor", "execute", "executescript"}
 )
@@ -67,6 +68,7 @@ class _Restricted:
 
     def __init__(self, db: sqlite3.Connection) -> None:
         vars(self).update((name, getattr(db, name)) for name in _METHODS if hasattr(db, name))
+        vars(self)["create_collation"] = partial(_create_collation, db)
 
     def __getattr__(self, name: str) -> Any:
         if hasattr(sqlite3.Connection, name):
@@ -77,6 +79,12 @@ class _Restricted:
         if name != "row_factory":
             raise _refusal(f"db.{name}")
         vars(self)[name] = value
+
+
+def _create_collation(db: sqlite3.Connection, name: str, compare: Any) -> None:
+    if name.upper() in ("BINARY", "NOCASE", "RTRIM"):  # that would break the indexes that use it
+        raise _refusal(f"the name {name} for a collation")
+    db.create_collation(name, compare)
 
 
 def _refusal(what: str) -> ConfigError:

@@ -16,11 +16,12 @@ import itertools
 import re
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final, TypeVar, overload
+from weakref import WeakSet
 
 from quorum.sqlite.rules import has_autoincrement, without_comments, without_texts
 from quorumkit.extras import from_extra
@@ -36,6 +37,7 @@ with from_extra("sqlalchemy"):
         Table,
         create_engine,
         event,
+        inspect,
     )
     from sqlalchemy.dialects import registry
     from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteDialect
@@ -288,6 +290,54 @@ def _clauses(sql: str) -> Counter[str]:
     )
 
 
+class _OrderedSession(Session):
+    """Refuses to insert objects in the order of a set, which differs by server.
+
+    The ORM inserts objects in the order in which they have entered the session.
+    """
+
+    def __init__(self, *args: Any, **kw: Any) -> None:
+        super().__init__(*args, **kw)
+        self._entered_singly: WeakSet[Any] = WeakSet()
+        event.listen(self, "before_flush", _OrderedSession._check_sets)
+
+    def add(self, instance: object, *args: Any, **kw: Any) -> None:
+        if (state := inspect(instance, raiseerr=False)) and getattr(state, "transient", False):
+            self._entered_singly.add(state)
+        super().add(instance, *args, **kw)
+
+    def add_all(self, instances: Iterable[object]) -> None:
+        for instance in instances:
+            self.add(instance)
+
+    def merge(self, instance: Any, **kw: Any) -> Any:
+        merged = super().merge(instance, **kw)
+        if merged is not instance:
+            self._entered_singly.add(inspect(merged))
+        return merged
+
+    def _check_sets(self, *_args: object) -> None:
+        unordered = []
+        for owner in map(inspect, (*self.new, *self.dirty)):
+            for key, relationship in owner.mapper.relationships.items():
+                if isinstance(members := owner.dict.get(key), set):
+                    states = (it for it in map(inspect, members) if it and it.pending)
+                    if sum(it not in self._entered_singly for it in states) > 1:
+                        unordered.append(str(relationship))
+        if unordered:
+            raise sqlite3.NotSupportedError(
+                f"the new objects in the set {min(unordered)} would be inserted in another order "
+                f"on each server: make it a list, or pass each object to `session.add` before the "
+                f"set or its owner brings it into the session"
+            )
+
+
+@cache
+def _ordered(kind: type[Session]) -> type[Session]:
+    """Return a class of sessions that also has the check of `_OrderedSession`."""
+    return type(kind.__name__, (_OrderedSession, kind), {})
+
+
 @cache
 def _engine() -> Engine:
     """Return the one engine, which caches compiled statements for all connections."""
@@ -326,6 +376,7 @@ def open_session(db: sqlite3.Connection, kind: type[Session] = Session) -> Itera
         kind: the class of the session, such as `sqlmodel.Session`.
 
     """
+    kind = _ordered(kind)
     with open_connection(db) as connection, kind(connection, expire_on_commit=False) as session:
         yield session
         session.commit()

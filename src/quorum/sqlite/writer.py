@@ -41,7 +41,9 @@ from quorum.sqlite.rules import (
     ROWID_MAX,
     ROWID_RESERVED,
     Dependents,
+    added_functions,
     check_foreign_keys,
+    index_problem,
     last_rowid_query,
     schema_problem,
 )
@@ -134,6 +136,7 @@ class Writer(Connection):
             self.run("PRAGMA auto_vacuum = FULL")  # so no file, and no copy, has free pages
         self.run("PRAGMA secure_delete = FAST")
         super()._set_up(prepare)
+        self._added_functions = added_functions(self.run)
         self._functions.register(self)
 
     # For the application.
@@ -213,6 +216,10 @@ class Writer(Connection):
             raise sqlite3.NotSupportedError("a migration must drop its temporary tables")
         check_foreign_keys(self.run("SELECT * FROM pragma_foreign_key_check LIMIT 1"))
 
+    def index_problem(self) -> str:
+        """Return the reason why an index depends on `prepare_connection`, if one does."""
+        return index_problem(self.run, self._added_functions)
+
     def reset_pragmas(self) -> None:
         """Undo what a migration has set, so that this connection is like a new one."""
         self.run("PRAGMA legacy_alter_table = OFF")
@@ -252,6 +259,8 @@ class Writer(Connection):
             self.must_be_alone = True
             return self.problem or "a ROLLBACK conflict clause or trigger has undone the command"
         self._check_rowids()
+        if self._changes_tables:
+            self.problem = self.problem or self.index_problem()
         if self._changes_tables or self._functions.asked_for_now:
             self._changes_tables = False
             definitions = self.run("SELECT sql FROM sqlite_schema WHERE type IN ('table', 'index')")
@@ -393,6 +402,8 @@ class Writer(Connection):
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
             self._changes_tables = True
             self._rowid_query = (-1, "")  # after a rollback the same version may come again
+        elif action == sqlite3.SQLITE_CREATE_INDEX:
+            self._changes_tables = True
         elif action == sqlite3.SQLITE_DROP_TABLE:
             self._rowid_query = (-1, "")
             self._dropped.add(table)

@@ -183,6 +183,7 @@ def test_another_build_computes_the_entries_of_indexes_again(tmp_path, monkeypat
             up = vars(calls)["own_build"]() == "new"
             db.create_function("rounded", 1, lambda a: int(a) + up, deterministic=True)
 
+    monkeypatch.setattr("quorum.sqlite.writer.added_functions", lambda _: set())  # as if built in
     monkeypatch.setattr(calls, "own_build", lambda: "old")
     machine = start_machine(tmp_path, Rounding)
     apply(machine, 1, run("INSERT INTO t VALUES (2.5)"))

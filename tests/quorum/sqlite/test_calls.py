@@ -152,7 +152,7 @@ def test_one_method_prepares_the_connections_of_commands_queries_and_copies(tmp_
 
     class Prepared(Shop):
         schema = f"""{Shop.schema}
-            CREATE TABLE t (a TEXT COLLATE backwards PRIMARY KEY, b AS (twice(a))) WITHOUT ROWID
+            CREATE TABLE t (a TEXT COLLATE backwards, b AS (twice(a)) STORED)
         """
 
         @classmethod
@@ -167,7 +167,8 @@ def test_one_method_prepares_the_connections_of_commands_queries_and_copies(tmp_
     machine.close()
     machine = start(tmp_path, Prepared)
     apply(machine, 2, run("INSERT INTO t VALUES (twice('c'))"))
-    found = machine.machine.look(lambda it: [row["b"] for row in it.db.execute("SELECT * FROM t")])
+    query = "SELECT * FROM t ORDER BY a"
+    found = machine.machine.look(lambda it: [row["b"] for row in it.db.execute(query)])
     assert ["cccc", "bb", "aa"] == found
     assert b"".join(machine.state_digest())
     machine.close()
