@@ -300,6 +300,7 @@ class _OrderedSession(Session):
         super().__init__(*args, **kw)
         self._entered_singly: WeakSet[Any] = WeakSet()
         event.listen(self, "before_flush", _OrderedSession._check_sets)
+        event.listen(self, "before_flush", _OrderedSession._check_links)
 
     def add(self, instance: object, *args: Any, **kw: Any) -> None:
         if (state := inspect(instance, raiseerr=False)) and getattr(state, "transient", False):
@@ -329,6 +330,22 @@ class _OrderedSession(Session):
                 f"the new objects in the set {min(unordered)} would be inserted in another order "
                 f"on each server: make it a list, or pass each object to `session.add` before the "
                 f"set or its owner brings it into the session"
+            )
+
+    def _check_links(self, *_args: object) -> None:
+        """The ORM also keeps the owners of many-to-many links in a set."""
+        unordered: Counter[str] = Counter()
+        for owner in map(inspect, (*self.new, *self.dirty)):
+            for key, relationship in owner.mapper.relationships.items():
+                has_id = getattr(relationship.secondary, "autoincrement_column", None) is not None
+                if has_id and not relationship.viewonly:
+                    added = len(owner.attrs[key].history.added or ())
+                    is_list = isinstance(owner.dict.get(key), list)
+                    unordered[str(relationship)] += min(added, 1) if is_list else added
+        if names := [name for name, count in unordered.items() if count > 1]:
+            raise sqlite3.NotSupportedError(
+                f"the new links of {min(names)} would get other IDs on each server: make the two "
+                f"foreign keys the primary key of their table, or flush after each link"
             )
 
 

@@ -36,6 +36,15 @@ class Ball(Base):
     box: Mapped[Box] = relationship(back_populates="balls")
 
 
+LINKS = sa.Table(
+    "links",
+    Base.metadata,
+    sa.Column("id", sa.Integer, primary_key=True),
+    sa.Column("node", sa.ForeignKey("nodes.id")),
+    sa.Column("box", sa.ForeignKey("boxes.id")),
+)
+
+
 class Node(Base):
     """Has a relationship to itself."""
 
@@ -43,6 +52,7 @@ class Node(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     parent = mapped_column(sa.ForeignKey("nodes.id"))
     children: Mapped[list["Node"]] = relationship()
+    boxes: Mapped[list[Box]] = relationship(secondary=LINKS)
 
 
 class Toys(Shop):
@@ -52,6 +62,7 @@ class Toys(Shop):
         CREATE TABLE boxes (id INTEGER PRIMARY KEY, token DEFAULT (random()));
         CREATE TABLE balls (id INTEGER PRIMARY KEY, size, box_id);
         CREATE TABLE nodes (id INTEGER PRIMARY KEY, parent, token DEFAULT (random()));
+        CREATE TABLE links (id INTEGER PRIMARY KEY, node, box);
         INSERT INTO boxes VALUES (1, 0);
     """
 
@@ -87,6 +98,20 @@ class Toys(Shop):
             session.add(Node(children=[Node(children=[Node()]), Node()]))
             session.flush()
             session.add(Box())
+
+    @command
+    def link(self, nodes: int) -> None:
+        """Add nodes with two boxes each."""
+        with open_session(self.db) as session:
+            session.add_all(Node(boxes=[Box(), Box()]) for _ in range(nodes))
+
+
+def test_links_with_ids_must_come_from_one_list():
+    """The ORM takes their owners from a set."""
+    machine = start(kind=Toys)
+    _, several = apply(machine, 1, encode(Toys.link, 1), encode(Toys.link, 2))
+    assert "the new links of Node.boxes" in several.reason
+    assert [[1, 2], [2, 3]] == select(machine, "SELECT id, box FROM links ORDER BY id")
 
 
 @pytest.mark.parametrize("way", ["new owner", "updated", "merged", "added too late"])
