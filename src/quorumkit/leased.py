@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
+
 import trio
 
 
 class Leased:
     """A deadline on trio's clock that any thread can read, even while the trio thread is busy.
 
-    It is created in the trio thread. Once it has been seen to be over, it stays over.
+    It is created in the trio thread. Once it has been seen to be over, it stays over. It is over
+    in a forked process, which would not learn of its end.
     """
 
     def __init__(self, deadline: float) -> None:
@@ -18,12 +21,13 @@ class Leased:
         """True while the block runs in asyncio or in a thread. If the context manager is cancelled
         meanwhile, that block has not ended yet, so nothing may be released."""
         self._clock = trio.lowlevel.current_clock()
+        self._process = os.getpid()
         self._is_over = False
 
     def seconds_left(self) -> float:
         """Return the time until the deadline; 0 if the lease is over."""
         seconds = self.deadline - self._clock.current_time()
-        if seconds <= 0:
+        if seconds <= 0 or os.getpid() != self._process:
             self._is_over = True
         return 0.0 if self._is_over else seconds
 

@@ -99,7 +99,7 @@ class Token(int, Leased):
         """Raise `LeaseLost` unless the lock is still held. Any thread may call this.
 
         It raises before another caller can acquire the lock. Call it before each step in a thread,
-        and after code that has blocked the event loop.
+        and after code that has blocked the event loop. In a forked process it always raises.
         """
         if not self.seconds_left():
             raise LeaseLost(

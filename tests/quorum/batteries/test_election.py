@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import os
 import queue
 import time
 from contextlib import closing, suppress
@@ -10,7 +11,7 @@ import pytest
 import trio
 
 from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking, open_replica
-from quorum.batteries import Lock, Queue, election, hold, lead, leading, wait_item
+from quorum.batteries import LeaseLost, Lock, Queue, election, hold, lead, leading, wait_item
 from quorum.testing import open_cluster
 
 in_both_loops = pytest.mark.parametrize(
@@ -421,3 +422,19 @@ def test_a_thread_waits_for_an_item():
             wait_item(items)
         items.do(Queue.put, 0)
         assert 0 == wait_item(items)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system cannot fork")
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
+def test_a_token_is_not_valid_in_a_forked_process():
+    """The child would not learn that its parent has released the lock."""
+    with blocking.open_replica("ann", Lock(), **alone()) as lock, hold(lock, lease=60) as token:
+        if not (child := os.fork()):
+            try:
+                token.check()
+            except LeaseLost:
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert 0 == os.waitpid(child, 0)[1]
+        token.check()
