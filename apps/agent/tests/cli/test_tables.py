@@ -19,7 +19,7 @@ from catalog import AgentConfig, Command, Feature, Store, Table, open_node
 from catalog.extend import READ, Need
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog_agent.cli import main
-from catalog_agent.cli.tables import _for_json
+from catalog_agent.cli.tables import _for_json, _rows
 from tests.catalog.features.acl.test_custom_features import DENY, ROOT
 
 LIMIT_SECONDS = 120
@@ -189,3 +189,8 @@ async def test_a_watch_shows_the_rows_and_then_each_change():
         ["updated", "name=cat"],
         ["removed", "name=ant"],
     ]
+
+
+def test_the_keys_of_a_row_cannot_control_the_terminal():
+    """A row can be a dict, whose keys come from users as its values do."""
+    assert ["a?b?[2J"] == _rows([{"a\nb\x1b[2J": 1}]).header

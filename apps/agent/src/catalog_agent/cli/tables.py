@@ -114,14 +114,16 @@ def _print(update: dict[str, Any], *, as_json: bool) -> None:
     elif update["kind"] == "view":
         print_text(_rows(update["rows"]))
     else:
-        cells = " ".join(f"{name}={_cell(one)}" for name, one in _fields(update["row"]).items())
+        fields = _fields(update["row"])
+        cells = " ".join(f"{_cell(name)}={_cell(one)}" for name, one in fields.items())
         print_text(f"{time.strftime('%H:%M:%S')}  {update['kind']:<7}  {cells}")
 
 
 def _rows(rows: Sequence[Any]) -> Table:
     records = [_fields(row) for row in rows]
     names = list(dict.fromkeys(name for one in records for name in one))
-    return Table(names, [[_cell(one.get(name)) for name in names] for one in records], "no rows")
+    header = [_cell(name) for name in names]
+    return Table(header, [[_cell(one.get(name)) for name in names] for one in records], "no rows")
 
 
 def _fields(row: Any) -> dict[str, Any]:
