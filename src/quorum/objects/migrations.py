@@ -28,22 +28,42 @@ def migration(version: int) -> Callable[[F], F]:
     again, and raises that error.
 
     Raises:
-        TypeError: the version is below 2, or the method is async or needs arguments.
+        TypeError: the version is below 2, or the method is async, a generator, not a plain
+            function or a migration already, or needs arguments.
 
     """
     if not isinstance(version, int) or version < 2:
         raise TypeError("a migration needs a version of at least 2: write `@migration(2)`")
 
     def mark(method: F) -> F:
-        if inspect.iscoroutinefunction(method) or len(inspect.signature(method).parameters) != 1:
+        _check_function(method)
+        if _is_deferred(method) or len(inspect.signature(method).parameters) != 1:
             raise TypeError(
-                f"{method.__qualname__} cannot be a migration: it must be synchronous, and take "
-                "no argument but `self`"
+                f"{method.__qualname__} cannot be a migration: it must be synchronous, have no "
+                "`yield`, and take no argument but `self`"
+            )
+        if is_migration(method):
+            raise TypeError(
+                f"{method.__qualname__} is a migration already: write one method for each version"
             )
         method.__dict__[_MARK] = version
         return method
 
     return mark
+
+
+def _check_function(method: object) -> None:
+    if not inspect.isfunction(method):
+        raise TypeError(
+            f"{getattr(method, '__qualname__', method)} cannot be a migration: a decorator has "
+            f"turned it into a {type(method).__name__!r} object. Remove that decorator"
+        )
+
+
+def _is_deferred(method: Callable[..., object]) -> bool:
+    """Return whether a call would return before the body has run."""
+    kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+    return any(is_kind(method) or is_kind(inspect.unwrap(method)) for is_kind in kinds)
 
 
 def is_migration(method: object) -> bool:
@@ -55,7 +75,8 @@ def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
     """Yield the migrations of a class with their versions, sorted by their names."""
     for name in dir(kind):
         method: Any = getattr(kind, name, None)
-        if is_migration(method):
+        if isinstance(getattr(method, _MARK, None), int):
+            _check_function(method)
             yield method.__dict__[_MARK], method
 
 
