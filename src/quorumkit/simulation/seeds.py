@@ -95,9 +95,8 @@ def require_factory(make: Any) -> None:
             f"give the class {type(make).__name__}, not an object of it: each node makes its own"
         )
     if inspect.iscoroutinefunction(make):
-        raise TypeError(
-            f"{make.__name__} is async: give a class, of which each node makes an object"
-        )
+        name = getattr(make, "__name__", make)  # a `partial` has none
+        raise TypeError(f"{name} is async: give a class, of which each node makes an object")
 
 
 def _chosen(seeds: Iterable[int]) -> Iterable[int]:

@@ -383,6 +383,8 @@ def test_a_wrong_subject_is_refused_with_advice():
         catalog.testing.simulate(Put, workload=throw)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="rest is async: give a class"):
         rumor.testing.simulate(rest, outcome=bool)  # type: ignore[type-var]
+    with pytest.raises(TypeError, match="is async: give a class"):
+        quorum.testing.simulate(partial(rest), workload=throw)
     with pytest.raises(TypeError, match="Total needs the method `async def run"):
         rumor.testing.simulate(Total, outcome=bool)  # type: ignore[type-var]
 
