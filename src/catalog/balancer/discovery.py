@@ -209,8 +209,7 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follower.subscribe, "")
         nursery.start_soon(follower.use_agent_copy)
-        if not balancer.endpoints:  # after a new token or a `fork`, it knows more than those
-            nursery.start_soon(follower.use_own_instances)
+        nursery.start_soon(follower.use_own_instances)
         await follower.answered.wait()  # or a faster, distant data centre would get requests
         while True:
             with suppress(catalog.CatalogError):  # the old map is good enough
@@ -285,6 +284,9 @@ class _ServiceFollower:
             if self.answered.is_set() or self.instances[""]:
                 return
             with suppress(catalog.CatalogError):  # the subscription reports errors
+                here = f"{(await self.client.ask(Info())).name}/"
+                if not all(one.name.startswith(here) for one in self.balancer.endpoints):
+                    return  # it knows more, from before a new token or a `fork`
                 own = await _own_instances(self.client, self.balancer.service)
                 is_news = own or self.balancer.endpoints  # the last one may have left
                 if is_news and not self.answered.is_set() and not self.instances[""]:

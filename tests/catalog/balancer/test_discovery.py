@@ -94,6 +94,21 @@ async def test_a_balancer_keeps_its_instances_if_it_starts_again_in_an_outage(au
         assert [81, 82] == [one.port for one in web.endpoints]
 
 
+async def test_a_balancer_that_starts_again_in_an_outage_follows_the_agents_own(autojump_clock):
+    """It knew only those before its new token, and one has moved since."""
+    web = Balancer("web")
+    web.update([Endpoint("c1/web", "10.0.0.1", 81)])
+    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
+        node = cluster.nodes["c1"]
+        agent = ScopedCatalog(node)
+        await agent.register(Service("web", port=82))
+        await cluster.crash("s1")
+        node.nursery.start_soon(follow_service, agent, web)
+        await trio.sleep(5)
+
+        assert [82] == [one.port for one in web.endpoints]
+
+
 async def test_the_last_instance_of_the_agent_leaves_during_an_outage(autojump_clock):
     """Another service may take its port."""
     web = Balancer("web")
