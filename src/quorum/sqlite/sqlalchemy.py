@@ -24,6 +24,7 @@ from typing import Any, Final, TypeVar, overload
 from weakref import WeakSet
 
 from quorum.sqlite.rules import has_autoincrement, without_comments, without_texts
+from quorumkit.caching import per_type
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
@@ -349,7 +350,7 @@ class _OrderedSession(Session):
             )
 
 
-@cache
+@per_type
 def _ordered(kind: type[Session]) -> type[Session]:
     """Return a class of sessions that also has the check of `_OrderedSession`."""
     return type(kind.__name__, (_OrderedSession, kind), {})
