@@ -13,6 +13,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import Any, Generic, Self, TypeAlias, TypeVar
 
 import trio
@@ -220,6 +221,10 @@ class BaseTable(Generic[Row, C]):
 
 
 def _added(triggers: list[Any], table: BaseTable[Any, Any], trigger: F) -> F:
+    if iscoroutinefunction(trigger) or isgeneratorfunction(trigger) or isasyncgenfunction(trigger):
+        raise ConfigError(
+            f"the trigger {trigger!r} would never run: define it with `def`, and without `yield`"
+        )
     triggers.append((table, trigger))
     return trigger
 

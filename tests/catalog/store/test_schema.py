@@ -156,6 +156,25 @@ def test_a_row_that_could_be_changed_in_place_is_refused(kind):
         Table("workers", row, "")
 
 
+def test_a_trigger_that_would_never_run_is_refused():
+    """Commands would succeed, and leave the two tables inconsistent."""
+    table = Table("shards", Shard, "")
+
+    async def coroutine(*_):
+        pass
+
+    def generator(*_):
+        yield
+
+    async def async_generator(*_):
+        yield
+
+    for mark in table.on_change_of(table), table.on_commit_of(table):
+        for trigger in coroutine, generator, async_generator:
+            with pytest.raises(ConfigError, match="would never run"):
+                mark(trigger)
+
+
 def test_an_integer_key_is_refused_with_the_table():
     """Otherwise the first command would fail."""
     with pytest.raises(TypeError, match=r"must be a text, and Shard\.number is not"):
