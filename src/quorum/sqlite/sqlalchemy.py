@@ -43,7 +43,8 @@ with from_extra("sqlalchemy"):
     from sqlalchemy.dialects import registry
     from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteDialect
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
-    from sqlalchemy.orm import Session
+    from sqlalchemy.orm import PassiveFlag, Session
+    from sqlalchemy.orm.attributes import get_history
     from sqlalchemy.schema import CreateIndex, CreateTable
     from sqlalchemy.types import BLOB, NullType
 
@@ -336,11 +337,12 @@ class _OrderedSession(Session):
     def _check_links(self, *_args: object) -> None:
         """The ORM also keeps the owners of many-to-many links in a set."""
         unordered: Counter[str] = Counter()
+        also_unloaded = PassiveFlag.PASSIVE_NO_INITIALIZE | PassiveFlag.INCLUDE_PENDING_MUTATIONS
         for owner in map(inspect, (*self.new, *self.dirty)):
             for key, relationship in owner.mapper.relationships.items():
                 has_id = getattr(relationship.secondary, "autoincrement_column", None) is not None
                 if has_id and not relationship.viewonly:
-                    added = len(owner.attrs[key].history.added or ())
+                    added = len(get_history(owner.object, key, also_unloaded).added or ())
                     is_list = isinstance(owner.dict.get(key), list)
                     unordered[str(relationship)] += min(added, 1) if is_list else added
         if names := [name for name, count in unordered.items() if count > 1]:

@@ -55,6 +55,23 @@ class Node(Base):
     boxes: Mapped[list[Box]] = relationship(secondary=LINKS)
 
 
+class Shelf(Base):
+    """Has links that are also a list of the other side."""
+
+    __tablename__ = "shelves"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    boxes: Mapped[list[Box]] = relationship(secondary="places", backref="shelves")
+
+
+sa.Table(
+    "places",
+    Base.metadata,
+    sa.Column("id", sa.Integer, primary_key=True),
+    sa.Column("shelf", sa.ForeignKey("shelves.id")),
+    sa.Column("box", sa.ForeignKey("boxes.id")),
+)
+
+
 class Toys(Shop):
     """Uses the ORM in several ways, and has a function and a collation."""
 
@@ -63,6 +80,8 @@ class Toys(Shop):
         CREATE TABLE balls (id INTEGER PRIMARY KEY, size, box_id);
         CREATE TABLE nodes (id INTEGER PRIMARY KEY, parent, token DEFAULT (random()));
         CREATE TABLE links (id INTEGER PRIMARY KEY, node, box);
+        CREATE TABLE shelves (id INTEGER PRIMARY KEY);
+        CREATE TABLE places (id INTEGER PRIMARY KEY, shelf, box);
         INSERT INTO boxes VALUES (1, 0);
     """
 
@@ -104,6 +123,20 @@ class Toys(Shop):
         """Add nodes with two boxes each."""
         with open_session(self.db) as session:
             session.add_all(Node(boxes=[Box(), Box()]) for _ in range(nodes))
+
+    @command
+    def shelve(self) -> None:
+        """Put all boxes on a new shelf."""
+        with open_session(self.db) as session:
+            session.add(Shelf(boxes=list(session.scalars(sa.select(Box)))))
+
+
+def test_the_other_side_of_a_link_counts_although_it_is_not_loaded():
+    """The ORM may write the links from that side, where each has another owner."""
+    machine, another_box = start(kind=Toys), run("INSERT INTO boxes VALUES (2, 0)")
+    *_, several = apply(machine, 1, encode(Toys.shelve), another_box, encode(Toys.shelve))
+    assert "the new links of Box.shelves" in several.reason
+    assert [[1, 1]] == select(machine, "SELECT shelf, box FROM places")
 
 
 def test_links_with_ids_must_come_from_one_list():
