@@ -71,6 +71,7 @@ or the name service starts. A peer that is reached, but does not answer, delays 
 CHECK_PAUSE = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
+_ANY_HOST = ("0.0.0.0", "::")  # noqa: S104 - nothing listens here
 _NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
 
 
@@ -183,10 +184,13 @@ class TcpLinks:
         return {name: format_address(peer.address) for name, peer in peers if peer.address}
 
     def learn(self, peer: NodeId, address: str) -> None:
-        """See `Link.learn`."""
+        """See `Link.learn`. `0.0.0.0` and `::` do not replace a known host."""
         known = self._peers.setdefault(peer, Peer(peer))
         try:
-            known.address = parse_address(address)
+            host, port = parse_address(address)
+            if host in _ANY_HOST and known.address and known.address[1] == port:
+                return
+            known.address = host, port
         except ValueError as error:  # it comes from the log, so it must not stop the server
             known.address = None
             self._log_unreachable(known, f"its address is invalid: {error}")

@@ -219,3 +219,14 @@ async def test_messages_are_sent_when_the_connection_is_made(nursery, size):
     ann.send([Send("bob", TimeoutNow(2))])
     await wait_until(lambda: len(mailbox.events) == 2)
     assert [("ann", message), ("ann", TimeoutNow(2))] == mailbox.messages
+
+
+async def test_a_wildcard_address_does_not_replace_a_known_host(nursery):
+    """A founder that listens on all addresses puts one in the log; dialling it reaches oneself."""
+    ann, _ = await open_links(nursery, "ann")
+    ann.learn("bob", "10.0.0.2:8300")
+    for wildcard in ("0.0.0.0:8300", "[::]:8300"):
+        ann.learn("bob", wildcard)
+        assert {"bob": "10.0.0.2:8300"} == ann.peer_addresses
+    ann.learn("bob", "10.0.0.3:8300")
+    assert {"bob": "10.0.0.3:8300"} == ann.peer_addresses
