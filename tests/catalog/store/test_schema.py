@@ -172,7 +172,7 @@ def test_a_trigger_that_would_never_run_is_refused():
     for mark in table.on_change_of(table), table.on_commit_of(table):
         for trigger in coroutine, generator, async_generator:
             with pytest.raises(ConfigError, match="would never run"):
-                mark(trigger)
+                mark(trigger)  # type: ignore[type-var]
 
 
 def test_an_integer_key_is_refused_with_the_table():
