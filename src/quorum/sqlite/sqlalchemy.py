@@ -41,7 +41,7 @@ with from_extra("sqlalchemy"):
         inspect,
     )
     from sqlalchemy.dialects import registry
-    from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteDialect
+    from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDDLCompiler, SQLiteDialect
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
     from sqlalchemy.orm import PassiveFlag, Session
     from sqlalchemy.orm.attributes import get_history
@@ -71,6 +71,9 @@ _CLAUSES: Final = re.compile(rf"""(?i)('[^']*')|"({_KEYWORDS})"|"[^"]*"|\b({_KEY
 
 _REBUILT: Final = "_alembic_tmp_"
 """Alembic's prefix for the table that replaces another. It cuts the name to 50 characters."""
+
+_CAST_OF_TEXT: Final = re.compile(r"CAST\((.*) AS (?:DATE|TIME|DATETIME|TIMESTAMP|JSON|UUID)\)")
+"""Matches a cast to a type whose values are texts, but which SQLite takes for a number."""
 
 _numbers: Final = itertools.count()
 _db: Final[ContextVar[sqlite3.Connection]] = ContextVar("db")
@@ -147,6 +150,17 @@ class _Cursor:
         return getattr(self._cursor, name)
 
 
+class _CopyingCompiler(SQLiteCompiler):
+    """Keeps the values of a column whose type Alembic changes. A cast cuts a date to its year."""
+
+    def visit_cast(self, cast: Any, **kw: Any) -> str:
+        """Leave out such a cast from the statement that fills a rebuilt table."""
+        sql: str = super().visit_cast(cast, **kw)
+        table = getattr(self.statement, "table", None)
+        is_rebuild = isinstance(table, Table) and table.name.startswith(_REBUILT)
+        return found[1] if is_rebuild and (found := _CAST_OF_TEXT.fullmatch(sql)) else sql
+
+
 class _SortingCompiler(SQLiteDDLCompiler):
     """Sorts a table's constraints. Alembic takes them from a set, whose order differs by server."""
 
@@ -178,6 +192,7 @@ class _Dialect(SQLiteDialect_pysqlite):
     """
 
     supports_statement_cache = True
+    statement_compiler = _CopyingCompiler
     ddl_compiler = _SortingCompiler
 
     def on_connect(self) -> Any:
@@ -379,6 +394,8 @@ def open_connection(db: sqlite3.Connection) -> Iterator[Connection]:
     with _engine().connect() as connection:
         yield connection
         connection.commit()
+        if not connection.closed:
+            connection.connection.commit()  # SQLAlchemy has not seen the writes of a raw cursor
 
 
 @overload

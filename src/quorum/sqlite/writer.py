@@ -121,7 +121,7 @@ class Writer(Connection):
         self._rowid_query = (-1, "")
         """The version of the schema, and its `last_rowid_query`."""
         self._dropped: set[str] = set()
-        """The tables that the statement under way drops."""
+        """The tables and views that the statement under way drops."""
         self._removed: set[str] = set()
         """The tables, indexes and triggers that a migration has dropped or altered by name."""
         self._has_analyzed = False
@@ -404,7 +404,7 @@ class Writer(Connection):
             self._rowid_query = (-1, "")  # after a rollback the same version may come again
         elif action == sqlite3.SQLITE_CREATE_INDEX:
             self._changes_tables = True
-        elif action == sqlite3.SQLITE_DROP_TABLE:
+        elif action in (sqlite3.SQLITE_DROP_TABLE, sqlite3.SQLITE_DROP_VIEW):
             self._rowid_query = (-1, "")
             self._dropped.add(table)
         elif action in _CHANGES_ROWS and self._dropped and not table.startswith("sqlite_"):

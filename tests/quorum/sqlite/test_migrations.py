@@ -134,6 +134,22 @@ def test_a_rebuilt_table_loses_no_trigger_unnoticed(script):
     switch_version(careful, 1, 2, 2)
 
 
+def test_a_rebuilt_view_loses_no_trigger_unnoticed():
+    """SQLite's procedure creates views again. Without its trigger a view cannot be written."""
+    view = "CREATE VIEW shown AS SELECT name FROM items"
+    trigger = TRIGGER.replace("AFTER INSERT ON items", "INSTEAD OF INSERT ON shown")
+    script = f"DROP VIEW shown; {REBUILD} {view};"
+    forgetful, *careful = (
+        start(kind=release(each)) for each in (script, script + trigger, "DROP VIEW shown")
+    )
+    for machine in (forgetful, *careful):
+        apply(machine, 1, run(view, trigger))
+    with pytest.raises(sqlite3.NotSupportedError, match="trigger log was lost"):
+        forgetful.rehearsal(2)()
+    for machine in careful:
+        machine.rehearsal(2)()
+
+
 def test_a_rebuilt_table_loses_no_index_with_an_expression_unnoticed():
     """Alembic forgets these too, and a unique one is a rule for the data."""
     forgetful = start(kind=release(REBUILD))

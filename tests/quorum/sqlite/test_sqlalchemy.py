@@ -336,3 +336,52 @@ def test_the_engine_of_a_connection_has_the_same_database():
     machine = start(kind=Inspecting)
     apply(machine, 1, encode(Inspecting.create))
     assert [[f"ix_t_{name}"] for name in "abcdefgh"] == select(machine, INDEXES)
+
+
+class Document(sa.TypeDecorator):
+    """A type that Alembic does not recognize as JSON."""
+
+    impl = sa.JSON
+    cache_ok = True
+
+
+@pytest.mark.parametrize(
+    ("kind", "old", "new"),
+    [
+        (sa.DateTime, "2026-03-17 10:00:00", "2026-03-17 10:00:00"),
+        (sa.Date, "2026-03-17", "2026-03-17"),
+        (sa.Time, "10:30:00", "10:30:00"),
+        (sa.UUID, "12ab" * 8, "12ab" * 8),
+        (Document, "[1, 2]", "[1, 2]"),
+        (sa.Integer, "7.5", 7),
+    ],
+)
+def test_a_new_type_turns_no_date_or_document_into_a_number(kind, old, new):
+    """Plain Alembic leaves only the year of a date. A cast to a number is still made."""
+
+    class Converting(Shop):
+        @command
+        def convert(self) -> None:
+            with open_connection(self.db) as connection:
+                operations = Operations(MigrationContext.configure(connection))
+                with operations.batch_alter_table("items") as batch:
+                    batch.alter_column("name", type_=kind)
+
+    machine = start(kind=Converting)
+    apply(machine, 1, run(ADD(old)), encode(Converting.convert))
+    assert [] == select(machine, "SELECT 1 FROM pragma_table_info('items') WHERE type = 'TEXT'")
+    assert [[new]] == select(machine, "SELECT name FROM items")
+
+
+def test_the_writes_of_a_raw_cursor_are_committed():
+    """Applications load many rows like this, and SQLAlchemy knows of no transaction then."""
+
+    class Loading(Shop):
+        @command
+        def load(self) -> None:
+            with open_connection(self.db) as connection:
+                connection.connection.cursor().execute(ADD("pear"))
+
+    machine = start(kind=Loading)
+    apply(machine, 1, encode(Loading.load))
+    assert [["pear"]] == select(machine, "SELECT name FROM items")
