@@ -271,7 +271,7 @@ class _ServiceFollower:
                     consistency=catalog.Consistency.STALE,
                     max_age=CACHE_SECONDS,
                 )
-                if not self.answered.is_set() and copy.instances:
+                if not self.answered.is_set() and copy.instances and not self.knows_distant():
                     self.instances[""] = copy.instances
                     self.publish()
                     _report(self.balancer, "no server has answered, so this is the agent's copy")
@@ -281,7 +281,7 @@ class _ServiceFollower:
         """Use the instances that are registered with the agent while no others are known."""
         while not self.is_remote:
             await trio.sleep(OUTAGE_POLL_SECONDS)
-            if self.answered.is_set() or self.instances[""]:
+            if self.answered.is_set() or self.instances[""] or self.knows_distant():
                 return
             with suppress(catalog.CatalogError):  # the subscription reports errors
                 here = f"{(await self.client.ask(Info())).name}/"
@@ -292,6 +292,10 @@ class _ServiceFollower:
                 if is_news and not self.answered.is_set() and not self.instances[""]:
                     self.balancer.update(_endpoint(one, 0, 0.0) for one in own)
                     _report(self.balancer, "no server has answered, so these are the agent's own")
+
+    def knows_distant(self) -> bool:
+        """Return whether the balancer has instances of data centres that `client` does not ask."""
+        return any(one.priority > self.is_remote for one in self.balancer.endpoints)
 
     async def report_outages(self, subscription: catalog.Subscription) -> None:
         """Keep `Balancer.outage` true. A subscription waits for the registry without an error."""

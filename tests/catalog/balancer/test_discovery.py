@@ -109,6 +109,25 @@ async def test_a_balancer_that_starts_again_in_an_outage_follows_the_agents_own(
         assert [82] == [one.port for one in web.endpoints]
 
 
+@pytest.mark.parametrize("has_copy", [False, True])
+async def test_a_new_worker_keeps_other_data_centres_in_an_outage(autojump_clock, has_copy):
+    """The agent knows only its own data centre, and a node of another may have its name."""
+    web = Balancer("web")
+    web.update([Endpoint("c1/web", "10.9.0.1", 82, priority=1)])
+    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
+        node = cluster.nodes["c1"]
+        agent = ScopedCatalog(node)
+        await agent.register(Service("web", port=81, terminating=True))
+        if has_copy:
+            node.nursery.start_soon(follow_service, agent, Balancer("web"))
+            await trio.sleep(3)
+        await cluster.crash("s1")
+        node.nursery.start_soon(follow_service, agent, web)
+        await trio.sleep(10)
+
+        assert [82] == [one.port for one in web.endpoints]
+
+
 async def test_the_last_instance_of_the_agent_leaves_during_an_outage(autojump_clock):
     """Another service may take its port."""
     web = Balancer("web")
