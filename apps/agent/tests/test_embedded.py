@@ -9,7 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, CatalogError, PermissionDenied, Service
+from catalog import AccessConfig, CatalogError, PermissionDenied, ProtocolError, Service
 from catalog.cluster.operator import Peers
 from catalog.cluster.requests import JoinGossip
 from catalog_agent.features.events import Events, FireEvent
@@ -63,6 +63,16 @@ async def test_an_embedded_client_agent_works_and_logs_no_problem(
     if acl.enabled:
         with pytest.raises(PermissionDenied):
             await agent.put("color", b"red")
+
+
+async def test_no_server_answers_in_place_of_an_embedded_agent(agents, embedded):
+    """The server's events are other ones than those that are addressed to this agent."""
+    server = await agents.start_server("s1", bootstrap_expect=1)
+    agent = await embedded.start("app", join=[server.address])
+    await server.ask(FireEvent("reboot", node="s1"))
+
+    with pytest.raises(ProtocolError, match="open the agent with the feature"):
+        await agent.ask(Events())
 
 
 @pytest.mark.parametrize("caller", ["embedded", "cluster"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
+from catalog.errors import ProtocolError
 from catalog.rpc.forward import Route
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Handlers, Request
 from catalog.rpc.unchecked import evolve_unchecked
@@ -37,7 +38,7 @@ class Dispatcher:
             handlers: for the requests that this agent answers by itself.
             servers: reaches the servers of this data centre.
             wan: reaches other data centres and the WAN gossip pool.
-            kinds: the types of requests that `middleware` is offered.
+            kinds: the types of requests that this agent knows; `middleware` is offered each.
             middleware: the first one sees a request first.
             audited: true to fill in `Request.forwarded_for`.
 
@@ -47,9 +48,10 @@ class Dispatcher:
         self._servers = servers
         self._wan = wan
         self._audited = audited
+        self._kinds = tuple(kinds)
         self._wrapped = {
             kind: handler
-            for kind in kinds
+            for kind in self._kinds
             if (handler := _wrap(kind, self._route, middleware)) != self._route
         }
 
@@ -88,6 +90,11 @@ class Dispatcher:
         handler = self._handlers.get(type(request))
         if handler is not None:
             return await handler(request)
+        if request.ANSWERER is Answerer.AGENT and type(request) not in self._kinds:
+            raise ProtocolError(  # a server would apply it to its own node
+                f"{type(request).__name__} concerns this agent, which does not know it, so nothing "
+                f"was done: open the agent with the feature that declares it"
+            )
         route = self._wan if request.ANSWERER is Answerer.WAN else self._servers
         return await route.ask(request, no_forward=no_forward)
 
