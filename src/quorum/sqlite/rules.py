@@ -34,6 +34,12 @@ _DANGLING: Final = """
 """
 """Selects each table whose foreign key names a missing table, and that name."""
 
+_REDIRECTED: Final = """
+    SELECT lower(name), ? FROM sqlite_schema
+    WHERE type IN ('trigger', 'view') AND instr(lower(sql), ?)
+"""
+"""Selects the triggers and views into which `RENAME TO` has written a name. It always quotes it."""
+
 _ADDED_COLLATIONS: Final = """
     SELECT t.name, 'the collation ' || c.coll
     FROM sqlite_schema t, pragma_index_list(t.name) i, pragma_index_xinfo(i.name) c
@@ -139,6 +145,7 @@ class Dependents:
     def __init__(self, run: Callable[..., list[Any]]) -> None:
         """Note what exists before a migration."""
         self._run = run
+        self._names = self._present_names()
         self._forgettable, self._dangling = set(run(_FORGETTABLE)), set(run(_DANGLING))
         self._broken = dict(self._broken_virtual_tables())
         has_counters = run("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")
@@ -157,14 +164,17 @@ class Dependents:
 
     def problem(self, removed: set[str]) -> str:
         """Return what the migration has lost, apart from what it has removed by name."""
-        names = {name for (name,) in self._run("SELECT lower(name) FROM sqlite_schema")}
+        names = self._present_names()
         for kind, name, table in sorted(self._forgettable):
             if table in names and name not in names and name.lower() not in removed:
                 return (
                     f"the {kind} {name} was lost when {table} was rebuilt: create it again, or "
                     f"write DROP {kind.upper()} first"
                 )
-        for child, parent in sorted(set(self._run(_DANGLING)) - self._dangling):
+        dangling = set(self._run(_DANGLING)) - self._dangling
+        for interim in removed - self._names - names:
+            dangling.update(self._run(_REDIRECTED, interim, quoted(interim)))
+        for child, parent in sorted(dangling):
             return (
                 f"{child} would refer to {parent}, which does not exist: to rebuild a table, "
                 f"create the new one under another name, and rename it last"
@@ -176,6 +186,9 @@ class Dependents:
                     f"create it again under its final name, and fill it"
                 )
         return ""
+
+    def _present_names(self) -> set[str]:
+        return {name for (name,) in self._run("SELECT lower(name) FROM sqlite_schema")}
 
     def _broken_virtual_tables(self) -> Iterator[tuple[str, str]]:
         """Yield each one that misses a table or a column with its content, and SQLite's error."""

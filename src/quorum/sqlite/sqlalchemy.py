@@ -96,6 +96,17 @@ class _Borrowed(sqlite3.Connection):
     def cursor(self) -> Any:  # type: ignore[override]
         return super().cursor() if self.db is None else _Cursor(self.db.cursor(), self._prepare)
 
+    # The shortcuts of `sqlite3` do not call `cursor`, so they would use the empty database.
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> Any:
+        return self.cursor().executescript(script)
+
     def _prepare(self, sql: str) -> str:
         if _BEGINS.match(sql):
             return ""

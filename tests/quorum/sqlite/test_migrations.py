@@ -134,6 +134,29 @@ def test_a_rebuilt_table_loses_no_trigger_unnoticed(script):
     switch_version(careful, 1, 2, 2)
 
 
+@pytest.mark.parametrize(
+    "user",
+    [
+        "CREATE VIEW user AS SELECT name FROM items",
+        "CREATE TRIGGER user AFTER INSERT ON codes BEGIN DELETE FROM items; END",
+    ],
+)
+def test_no_view_or_trigger_follows_a_table_that_is_renamed_and_dropped(user):
+    """Each later use of the view, or of the trigger's table, would fail."""
+    script = """
+        ALTER TABLE items RENAME TO Former;
+        CREATE TABLE items (id INTEGER PRIMARY KEY, name TEXT);
+        DROP TABLE former;
+    """
+    careless = start(kind=release(script))
+    careful = start(kind=release(f"PRAGMA legacy_alter_table = ON; {script}"))
+    for machine in (careless, careful):
+        apply(machine, 1, run(user))
+    with pytest.raises(sqlite3.NotSupportedError, match="user would refer to former"):
+        careless.rehearsal(2)()
+    careful.rehearsal(2)()
+
+
 def test_a_rebuilt_view_loses_no_trigger_unnoticed():
     """SQLite's procedure creates views again. Without its trigger a view cannot be written."""
     view = "CREATE VIEW shown AS SELECT name FROM items"

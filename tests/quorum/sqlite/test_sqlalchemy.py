@@ -385,3 +385,19 @@ def test_the_writes_of_a_raw_cursor_are_committed():
     machine = start(kind=Loading)
     apply(machine, 1, encode(Loading.load))
     assert [["pear"]] == select(machine, "SELECT name FROM items")
+
+
+def test_the_shortcuts_of_a_raw_connection_have_the_same_database():
+    """Alembic's scripts run a file of SQL with `op.get_bind().connection.executescript`."""
+
+    class Loading(Shop):
+        @command
+        def load(self) -> None:
+            with open_connection(self.db) as connection:
+                connection.connection.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+                connection.connection.execute("INSERT INTO t VALUES (?)", (2,))
+                connection.connection.executemany("INSERT INTO t VALUES (?)", [(3,)])
+
+    machine = start(kind=Loading)
+    apply(machine, 1, encode(Loading.load))
+    assert [[1], [2], [3]] == select(machine, "SELECT a FROM t ORDER BY a")
