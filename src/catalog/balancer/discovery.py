@@ -206,6 +206,7 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     """Follow a service of the standard registry, in all data centres, until cancelled."""
     follower = _ServiceFollower(await _client_for(client, balancer.datacenter), balancer)
     follower.is_remote = follower.client is not client
+    follower.inherited = [one.row for one in balancer.endpoints if one.priority and one.row]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follower.subscribe, "")
         nursery.start_soon(follower.use_agent_copy)
@@ -241,6 +242,8 @@ class _ServiceFollower:
     """By data centre, the nearest first; the empty name is that of `client`."""
     distances: dict[str, float] = field(factory=dict)
     """Seconds by node, in the local data centre."""
+    inherited: Iterable[catalog.Instance] = ()
+    """The instances of other data centres from before a new token or a `fork`."""
 
     async def subscribe(self, datacenter: str) -> None:
         client = self.client.at(datacenter) if datacenter else self.client
@@ -312,9 +315,11 @@ class _ServiceFollower:
             return
         here = (await self.client.ask(Info())).datacenter
         for name in (one.name for one in await self.client.ask(Datacenters()) if one.name != here):
-            if name not in self.instances:
+            if name not in self.instances:  # its servers may be down, so begin with what is known
+                known = (one for one in self.inherited if one.node.datacenter == name)
+                self.instances[name] = tuple(known)
                 nursery.start_soon(keep_trying, partial(self.subscribe, name), lambda _: None)
-            self.instances[name] = self.instances.pop(name, ())
+            self.instances[name] = self.instances.pop(name)
 
     async def read_distances(self) -> None:
         nodes = {one.node.name for one in self.instances[""]}

@@ -160,14 +160,14 @@ def test_the_registry_says_why_an_instance_is_not_used(agent):
         assert 81 == port_of(web)
 
 
+def datacenter(name, *join):
+    config = AgentConfig.dev(bind="127.0.0.1:0")
+    places = {"datacenter": name, "bind_wan": "127.0.0.1:0", "retry_join_wan": join}
+    return blocking.open_catalog(evolve(config, **places))
+
+
 def test_another_data_centre_stands_in():
     """Its instances are known before they are needed, and are left when one returns here."""
-
-    def datacenter(name, *join):
-        config = AgentConfig.dev(bind="127.0.0.1:0")
-        places = {"datacenter": name, "bind_wan": "127.0.0.1:0", "retry_join_wan": join}
-        return blocking.open_catalog(evolve(config, **places))
-
     with datacenter("home") as home, datacenter("away", home.inner.address_wan) as away:
         away.register(Service("web", port=82))
         home.register(Service("web", port=81))
@@ -181,6 +181,25 @@ def test_another_data_centre_stands_in():
             wait_until(lambda: port_of(web) == 81)
             assert 82 == port_of(balancers.for_host("web.service.AWAY.consul"))
             assert 81 == port_of(balancers.for_host("web.service.home.dc.consul"))
+
+
+@pytest.mark.long
+def test_a_new_token_keeps_a_data_centre_whose_servers_are_down(tmp_path, monkeypatch):
+    """The local servers answer, but they do not know its instances."""
+    token = tmp_path / "token"
+    token.write_text("old")
+    monkeypatch.setenv("CATALOG_TOKEN_FILE", str(token))
+    with datacenter("home") as home, Balancers(home.address, config=PATIENT) as balancers:
+        with datacenter("away", home.inner.address_wan) as away:
+            away.register(Service("web", port=82), keep=True)
+            wait_until(lambda: len(home.ask(Datacenters())) == 2)
+            web = balancers["web"]
+            assert 82 == port_of(web)
+        before = web.endpoints
+        token.write_text("new")
+        wait_until(lambda: web.endpoints and web.endpoints is not before)
+
+        assert 82 == port_of(web)
 
 
 def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
