@@ -252,7 +252,7 @@ async def test_a_quick_restart_without_streams_waits_for_them(autojump_clock, ca
         await trio.sleep(30)
         assert ["m4"] == victim.agent.living()
         assert "m4" in ann.agent.living()
-        assert any("m4" in text and "join" in text for text in warnings(caplog))
+        assert any(text.startswith("m4: no seed answered") for text in warnings(caplog))
         firewall.clear()
         await trio.sleep(60)
 
