@@ -338,7 +338,7 @@ def test_the_engine_of_a_connection_has_the_same_database():
     assert [[f"ix_t_{name}"] for name in "abcdefgh"] == select(machine, INDEXES)
 
 
-class Document(sa.TypeDecorator):
+class Document(sa.TypeDecorator[object]):
     """A type that Alembic does not recognize as JSON."""
 
     impl = sa.JSON
