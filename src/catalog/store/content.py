@@ -13,7 +13,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import Any, Generic, Self, TypeAlias, TypeVar
 
 import trio
@@ -26,6 +25,7 @@ from catalog.store.changes import RowChange
 from catalog.store.topics import Group, Topic
 from catalog.store.watchers import Callback, Watchers
 from quorum.objects.schema_in_force import SchemaInForce, Schemas
+from quorumkit.functions import is_deferred
 
 Row = TypeVar("Row")
 K = TypeVar("K", bound=Hashable)
@@ -221,7 +221,7 @@ class BaseTable(Generic[Row, C]):
 
 
 def _added(triggers: list[Any], table: BaseTable[Any, Any], trigger: F) -> F:
-    if iscoroutinefunction(trigger) or isgeneratorfunction(trigger) or isasyncgenfunction(trigger):
+    if is_deferred(trigger):
         raise ConfigError(
             f"the trigger {trigger!r} would never run: define it with `def`, and without `yield`"
         )

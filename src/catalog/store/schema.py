@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from inspect import iscoroutinefunction
 from typing import Any, Final, Protocol, get_args, get_origin
 
 from catalog.errors import ConfigError
@@ -25,6 +24,7 @@ from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import is_model
 from quorum.objects.schema_in_force import SchemaInForce
 from quorumkit.caching import per_type
+from quorumkit.functions import is_deferred
 
 RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
 """The attributes of `Command`, which a field of the same name would hide."""
@@ -128,10 +128,11 @@ def _add(declared: dict[str, Any], what: str, name: str, new: object) -> None:
 
 
 def _check_synchronous(method: Any) -> None:
-    if iscoroutinefunction(method):
+    if is_deferred(method):
         raise ConfigError(
-            f"{method.__qualname__} must not be async: nothing else may change the tables while it "
-            f"runs. Do I/O before you send the request, or in `Feature.on_leader`"
+            f"{method.__qualname__} must not be async, or have a `yield`: nothing else may change "
+            f"the tables while it runs. Do I/O before you send the request, or in "
+            f"`Feature.on_leader`"
         )
 
 

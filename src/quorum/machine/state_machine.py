@@ -29,6 +29,7 @@ from quorum.errors import (
 )
 from quorum.log import log_event
 from quorum.machine.local_errors import describe, raise_if_local
+from quorumkit.functions import is_async, is_deferred
 
 SnapshotData: TypeAlias = bytes | Iterable[bytes]
 """A state as bytes: whole, or in chunks (best of up to 1 MiB) that are made one by one."""
@@ -261,19 +262,17 @@ def _check_methods(machine: object, interface: type) -> None:
                 f"{where} is {method!r:.100}, must be a method as in quorum.{interface.__name__}: "
                 "define it with `def`, or give yours another name"
             )
-        layers = method, inspect.unwrap(method)  # a decorator hides the kind of a function
-        is_generator = any(map(inspect.isgeneratorfunction, layers))
-        if any(inspect.iscoroutinefunction(f) or inspect.isasyncgenfunction(f) for f in layers):
+        if is_async(method):
             raise ConfigError(
                 f"{where} is async, but a machine cannot wait: do the slow work first, then "
                 "propose a command with its result"
             )
-        if is_generator and name in ("snapshot", "state_digest"):
+        if is_deferred(method) and name in ("snapshot", "state_digest"):
             raise ConfigError(
                 f"{where} is a generator, so it would begin only after further commands, and "
                 "include them: copy the state in it, and return an iterator over that copy"
             )
-        if is_generator:
+        if is_deferred(method):
             raise ConfigError(f"{where} is a generator, so it would never run: remove its `yield`")
         parameters = list(inspect.signature(declared).parameters)[1:]
         if not _accepts(method, parameters):

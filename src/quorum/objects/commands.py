@@ -39,6 +39,7 @@ from quorum.objects.schema_in_force import UNTIL_ALL
 from quorum.objects.shared_objects import share, shared_places
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
+from quorumkit.functions import is_deferred
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -402,7 +403,7 @@ def command(
     """
 
     def mark(method: F) -> F:
-        if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
+        if is_deferred(method):
             raise TypeError(
                 f"{method.__qualname__} cannot be a command: commands must be synchronous. Do the "
                 "slow work first, then pass its result to a command"

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+from quorumkit.functions import is_deferred
+
 F = TypeVar("F", bound=Callable[[Any], None])
 
 _MARK: Final = "__quorum_migration__"
@@ -37,7 +39,7 @@ def migration(version: int) -> Callable[[F], F]:
 
     def mark(method: F) -> F:
         _check_function(method)
-        if _is_deferred(method) or len(inspect.signature(method).parameters) != 1:
+        if is_deferred(method) or len(inspect.signature(method).parameters) != 1:
             raise TypeError(
                 f"{method.__qualname__} cannot be a migration: it must be synchronous, have no "
                 "`yield`, and take no argument but `self`"
@@ -60,12 +62,6 @@ def _check_function(method: object) -> None:
         )
 
 
-def _is_deferred(method: Callable[..., object]) -> bool:
-    """Return whether a call would return before the body has run."""
-    kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
-    return any(is_kind(method) or is_kind(inspect.unwrap(method)) for is_kind in kinds)
-
-
 def is_migration(method: object) -> bool:
     """Return whether a method is marked with `@migration`."""
     return inspect.isfunction(method) and _MARK in method.__dict__
@@ -78,6 +74,22 @@ def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
         if isinstance(getattr(method, _MARK, None), int):
             _check_function(method)
             yield method.__dict__[_MARK], method
+        elif any(is_migration(one) and one.__name__ == name for one in _enclosed_by(method)):
+            raise TypeError(
+                f"a decorator hides the migration {kind.__name__}.{name}, which would never run: "
+                "write `@migration` above that decorator"
+            )
+
+
+def _enclosed_by(method: Any) -> list[Any]:
+    """Return a method, and the functions that decorators without `wraps` have put behind it."""
+    found = [method] if inspect.isfunction(method) else []
+    for one in found:
+        for cell in one.__closure__ or ():
+            with suppress(ValueError):  # the cell is empty
+                if inspect.isfunction(inner := cell.cell_contents) and inner not in found:
+                    found.append(inner)
+    return found
 
 
 def source_of(method: Callable[[Any], None]) -> tuple[int, str]:

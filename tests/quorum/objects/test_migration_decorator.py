@@ -68,3 +68,35 @@ def test_a_second_version_does_not_replace_the_first() -> None:
     """The method would not run at the version of the inner mark."""
     with pytest.raises(TypeError, match="is a migration already"):
         migration(3)(migration(2)(new_method()))
+
+
+def test_a_decorator_without_wraps_cannot_hide_a_migration() -> None:
+    """The cluster would switch to the version without it. Below `@migration` it does no harm."""
+
+    def logged(method: Any) -> Any:
+        return lambda self: method(self)  # noqa: PLW0108 - it hides the mark
+
+    @attrs.define
+    class Jobs:
+        count: int = 0
+
+        @command
+        def add(self) -> None:
+            self.count += 1
+
+        @migration(2)
+        @logged
+        def count_jobs(self) -> None:
+            self.count = 1
+
+    @attrs.define
+    class LaterJobs(Jobs):
+        @logged
+        @logged
+        @migration(3)
+        def count_again(self) -> None:
+            self.count = 2
+
+    assert Replicated(Jobs()).version == 2
+    with pytest.raises(TypeError, match=r"hides the migration LaterJobs\.count_again"):
+        Replicated(LaterJobs())

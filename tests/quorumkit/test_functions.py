@@ -1,0 +1,37 @@
+"""One check finds every function whose body a call does not run."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from functools import partial, wraps
+from typing import Any
+
+import pytest
+
+from quorumkit.functions import is_async, is_deferred
+
+
+def plain() -> Iterator[int]:
+    return iter([1])
+
+
+def generator() -> Iterator[int]:
+    yield 1
+
+
+async def coroutine() -> int:
+    return 1
+
+
+async def async_generator() -> AsyncIterator[int]:
+    yield 1
+
+
+@pytest.mark.parametrize("function", [plain, generator, coroutine, async_generator])
+def test_the_kind_of_a_function_is_seen_through_what_wraps_it(function: Any) -> None:
+    """A decorator, a partial and an object with `__call__` are judged as the function is."""
+    decorated = wraps(function)(lambda: function())  # noqa: PLW0108 - it hides the kind
+    an_object = type("Handler", (), {"__call__": function})()
+    for each in function, decorated, partial(function), an_object:
+        assert is_deferred(each) == (function is not plain)
+        assert is_async(each) == (function in (coroutine, async_generator))
