@@ -258,10 +258,7 @@ def _reader(
         if written is not None:
             written.check(is_backup=is_backup)
     except MachineTooOld as error:
-        text = str(error)
-        if is_backup:  # no server stops
-            text = f"{text.partition('. This server')[0]}; nothing was restored"
-        raise UnsupportedSnapshot(text) from None
+        raise UnsupportedSnapshot(str(error)) from None
     except Exception as error:
         raise ProtocolError("the schemas in the snapshot are damaged") from error
 

@@ -76,9 +76,11 @@ def encode_schemas(schemas: Schemas) -> bytes:
     return cbor2.dumps({key: schema.to_plain() for key, schema in schemas.items()})
 
 
-def _refusal(key: str, place: str, problem: str) -> MachineTooOld:
+def _refusal(key: str, place: str, problem: str, *, is_backup: bool) -> MachineTooOld:
     where = f"`{key.removeprefix('.')}`" if key else "the state"
     what = f"`{place.lstrip('[].')}` in {where}" if place else where
+    if is_backup:
+        return MachineTooOld(f"in this release {what} {problem}; nothing was restored")
     return MachineTooOld(
         f"in this release {what} {problem}. This server stops, and its data is intact: start it "
         f"with the release that the cluster has put in force, or with one that only adds to that"
@@ -118,7 +120,7 @@ class SchemaInForce:
             if key.endswith(result_key("")) or (is_backup and not is_shared_state):
                 continue
             for place, problem in self._unsafe_changes(key, previous, replays=not is_backup):
-                raise _refusal(key, place, problem)
+                raise _refusal(key, place, problem, is_backup=is_backup)
 
     def _unsafe_changes(
         self, key: str, previous: SchemaInForce | None, *, replays: bool
