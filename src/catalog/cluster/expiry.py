@@ -26,8 +26,6 @@ COLLECT_SECONDS: Final = 0.1
 TICK_SECONDS: Final = 0.5
 """The leader reads its clock at least so often. Of a longer gap it counts only twice this time: it
 was paused or blocked, and could not take renewals."""
-PAUSE_SECONDS_MIN: Final = 0.001
-"""A pause that is only a rounding error would not advance a virtual clock."""
 
 
 class Expiry:
@@ -95,7 +93,7 @@ class Expiry:
             if expired:
                 log.info("%d rows of table %r expired", len(expired), table.name)
         soonest = min((clock.deadline for clock in self._clocks.values()), default=inf)
-        return max(PAUSE_SECONDS_MIN, min(soonest - self._now(), TICK_SECONDS))
+        return min(soonest - self._now(), TICK_SECONDS)
 
     async def _remove(self, table: BaseTable[Any, Any], command: Command[Any]) -> None:
         """Propose removals. If a batch fails as a whole, its rows are removed one by one."""

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("catalog")
 
+PAUSE_SECONDS_MIN: Final = 0.001
+"""A pause that is only a rounding error would not advance a virtual clock."""
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 60.0
 """The pause after an error that is no outage doubles up to this time."""
@@ -97,5 +99,5 @@ async def _repeat(
             except QuorumError as error:  # such as `Refused`; each attempt may cost a log entry
                 seconds = pause = min(2 * pause, RETRY_SECONDS_MAX)
                 log.warning("the leader's work failed, and is repeated in %g s: %s", pause, error)
-            with trio.move_on_after(seconds):
+            with trio.move_on_after(max(PAUSE_SECONDS_MIN, seconds)):
                 await due.wait()
