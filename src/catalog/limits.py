@@ -27,7 +27,6 @@ DURATION_SECONDS_MAX = 366 * 86400.0
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and halves of surrogate pairs, which UTF-8 cannot encode."""
 SURROGATES = re.compile("[\ud800-\udfff]")
-WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - refused below, not bound
 
 Validator: TypeAlias = Callable[[Any, "Attribute[Any]", Any], None]
 

@@ -35,7 +35,7 @@ from quorum.errors import ConfigError
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls
 from quorum.storage.journal_storage import JournalStorage
-from quorumkit.addresses import Address, address_list, parse_address
+from quorumkit.addresses import WILDCARDS, Address, address_list, parse_address
 from quorumkit.settings import make, read
 
 __all__ = ["Parts", "Settings", "load_settings"]
@@ -116,14 +116,7 @@ class Settings:
                 f"({', '.join(self.members) or 'none'}): correct the name, or say host:port on a "
                 f"server that is added later"
             )
-        names: dict[Address, NodeId] = {}
-        for name, address in self.members.items():
-            other = names.setdefault(_parse_address(address, f"members.{name}"), name)
-            if other != name:
-                raise ConfigError(
-                    f"members.{other} and members.{name} are both {address}: each server needs an "
-                    f"address of its own"
-                )
+        _check_addresses(self.members)
         _parse_address(self.listen, "listen")
         for name in (self.name, *self.members):
             try:
@@ -183,6 +176,22 @@ def load_settings(
             )
     settings: Settings = make(Settings, found, f"the arguments, {source}", error=ConfigError)
     return settings
+
+
+def _check_addresses(members: Mapping[NodeId, str]) -> None:
+    names: dict[Address, NodeId] = {}
+    for name, text in members.items():
+        address = _parse_address(text, f"members.{name}")
+        if address[0] in WILDCARDS and len(members) > 1:
+            raise ConfigError(
+                f"members.{name} is {text}, which the other servers cannot dial: write the address "
+                f"at which they reach it, and give {text} as `listen`"
+            )
+        if (other := names.setdefault(address, name)) != name:
+            raise ConfigError(
+                f"members.{other} and members.{name} are both {text}: each server needs an "
+                f"address of its own"
+            )
 
 
 def _parse_address(text: str, what: str) -> Address:

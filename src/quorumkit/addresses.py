@@ -10,6 +10,8 @@ Address: TypeAlias = tuple[str, int]
 
 T = TypeVar("T")
 
+WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound
+"""The hosts with which a server listens on all its addresses. No other machine can dial them."""
 PORT_MAX = 65535
 """The highest port. `getaddrinfo` accepts higher ones on some systems, and drops their upper bits:
 port 70000 becomes 4464."""

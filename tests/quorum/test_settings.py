@@ -132,6 +132,8 @@ async def test_a_founder_knows_where_the_others_are(tmp_path):
             r"members is \['10.0.0.1:8300'\], must be a table .* such as n1 = ",
         ),
         ("[fd00::2]:8300", "10.0.0.1:8300", r"members.n1 and members.n2 are both 10.0.0.1:8300"),
+        ("10.0.0.1:8300", "0.0.0.0:8300", r"members.n1 is 0.0.0.0:8300, which the other servers"),
+        ("[fd00::2]:8300", "[::]:8300", r"cannot dial: .* give \[::\]:8300 as `listen`"),
     ],
 )
 def test_an_invalid_setting_gives_one_clear_error(file, before, after, text):

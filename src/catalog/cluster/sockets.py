@@ -18,7 +18,6 @@ from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
 from catalog.config.tls import AGENT_ROLES, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
-from catalog.limits import WILDCARDS
 from catalog.rpc.connections import Connections, open_connections
 from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
@@ -26,7 +25,7 @@ from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch, Serving
 from quorum.net.framing import MAGIC as QUORUM_MAGIC
 from quorum.net.framing import PREFIX as CLIENT_PREFIX
-from quorumkit.addresses import Address
+from quorumkit.addresses import WILDCARDS, Address
 from quorumkit.nursery import background_tasks
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
 

@@ -25,8 +25,8 @@ from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
-from catalog.limits import WILDCARDS, check_meta, check_name, frozen_mapping
-from quorumkit.addresses import address_list, is_srv_name
+from catalog.limits import check_meta, check_name, frozen_mapping
+from quorumkit.addresses import WILDCARDS, address_list, is_srv_name
 from rumor.keyring import KEY_BYTES
 
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)

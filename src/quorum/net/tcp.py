@@ -42,7 +42,7 @@ from quorum.net.peer import Peer, frames_by_peer
 from quorum.net.tls import Tls
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
-from quorumkit.addresses import check_address, format_address, parse_address
+from quorumkit.addresses import WILDCARDS, check_address, format_address, parse_address
 from quorumkit.certificates import certificate_names
 from quorumkit.listeners import open_tcp_listeners
 
@@ -71,7 +71,6 @@ or the name service starts. A peer that is reached, but does not answer, delays 
 CHECK_PAUSE = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
-_ANY_HOST = ("0.0.0.0", "::")  # noqa: S104 - nothing listens here
 _NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
 
 
@@ -188,7 +187,7 @@ class TcpLinks:
         known = self._peers.setdefault(peer, Peer(peer))
         try:
             host, port = parse_address(address)
-            if host in _ANY_HOST and known.address and known.address[1] == port:
+            if host in WILDCARDS and known.address and known.address[1] == port:
                 return
             known.address = host, port
         except ValueError as error:  # it comes from the log, so it must not stop the server

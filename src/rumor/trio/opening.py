@@ -11,7 +11,7 @@ from types import MappingProxyType
 
 import trio
 
-from quorumkit.addresses import parse_address
+from quorumkit.addresses import WILDCARDS, parse_address
 from quorumkit.event_log import log_event
 from quorumkit.listeners import ANY_IPV6
 from quorumkit.nursery import background_tasks
@@ -25,7 +25,7 @@ from rumor.seeds import Seed
 from rumor.snapshot import Snapshot, SnapshotFile
 from rumor.trio.agent import Agent
 from rumor.trio.datagrams import DatagramTransport, sealer_of
-from rumor.trio.ports import WILDCARDS, OpenPort, Port, open_sockets
+from rumor.trio.ports import OpenPort, Port, open_sockets
 from rumor.trio.snapshot_writer import SnapshotWriter, open_snapshot
 from rumor.trio.statistics import Traffic
 from rumor.wire.codec import MARK_BYTES, Wire, encode, encode_meta, tags_of

@@ -12,14 +12,14 @@ from typing import Protocol
 import trio
 from attrs import define
 
-from quorumkit.listeners import ANY_IPV6, open_tcp_listeners, plain_host
+from quorumkit.addresses import WILDCARDS
+from quorumkit.listeners import open_tcp_listeners, plain_host
 from quorumkit.system import DATAGRAM_BYTES_MAX, PORT_TAKEN, open_socket
 from rumor.core.messages import Address
 
 RECEIVE_BUFFER_BYTES = 1 << 20
 """Requested from the system, so that no acks are lost while the process does not run."""
 
-WILDCARDS = ("0.0.0.0", ANY_IPV6)  # noqa: S104  # compared with, not bound
 PORT_ATTEMPTS_MAX = 32
 """Attempts to find a port number that is free for both TCP and UDP."""
 

@@ -10,13 +10,13 @@ from attrs import Attribute
 
 from catalog.limits import (
     NAME_CHARS_MAX,
-    WILDCARDS,
     check_optional_name,
     check_text,
     field_name,
     integer_range,
     text_line,
 )
+from quorumkit.addresses import WILDCARDS
 
 SERVICE_ID_CHARS_MAX = NAME_CHARS_MAX - 64
 """Length of a service's ID. The IDs of its checks contain it, and must be valid IDs as well."""
