@@ -83,3 +83,11 @@ def test_one_seed_can_be_repeated(monkeypatch):
     simulate(Counted, outcome=everybody_is_seen, seeds=[])
 
     assert len(starts) >= 5
+
+
+def test_one_application_for_all_members_is_refused():
+    """The members would share their state, and so agree without any gossip."""
+    shared = Presence()
+
+    with pytest.raises(SimulationFailed, match="the same object each time"):
+        simulate(lambda: shared, outcome=lambda running: True)

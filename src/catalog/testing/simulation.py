@@ -62,7 +62,7 @@ def simulate(
 
     Returns:
         The numbers of `runs`; of `completed`, `interrupted` and `unfinished` workloads; and of
-        `crashes`, `partitions` and `losses`.
+        `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network.
 
     Raises:
         SimulationFailed: the run of a seed failed, and no further one was begun; or no workload

@@ -88,7 +88,8 @@ def simulate(
 
     Returns:
         The numbers of `runs`; of `completed`, `interrupted` and `unfinished` workloads; of
-        `crashes`, `partitions` and `losses`; of successful `commands`, and of `restores`.
+        `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network; of successful
+        `commands`, and of `restores`.
 
     Raises:
         SimulationFailed: the run of a seed failed, and no further one was begun; or no workload

@@ -82,7 +82,8 @@ def simulate(
 
     Returns:
         The numbers of `runs`; of `completed` applications, which returned or ran to the end, and
-        `interrupted` ones; and of `crashes`, `partitions` and `losses`.
+        `interrupted` ones; and of `crashes`, `leaves`, `restarts`, `partitions`, `losses` and
+        `repairs` of the network.
 
     Raises:
         SimulationFailed: the run of a seed failed, and no further one was begun; or no application
@@ -165,7 +166,12 @@ class _Cluster(Generic[A]):
         ended.set()
 
     def _work(self, name: Name, agent: Agent) -> Awaitable[object]:
-        application = self._running[name] = self._application()
+        application = self._application()
+        if any(application is other for other in self._running.values()):
+            raise TypeError(
+                "`application` returns the same object each time: each member needs a new one"
+            )
+        self._running[name] = application
         return application.run(agent)
 
     # The interface of a `Target`.
