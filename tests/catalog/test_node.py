@@ -129,7 +129,7 @@ async def test_each_node_has_its_own_table_of_requests():
         open_node(server()) as bare,
         connect_node(bare.address) as client,
     ):
-        with pytest.raises(ProtocolError, match="open the agent with the feature that declares"):
+        with pytest.raises(ProtocolError, match="open the agent and all servers with the feature"):
             await client.ask(Greet("ann"))
 
 

@@ -379,8 +379,9 @@ class Decoder:
         kind = self._kinds.get(method)
         if kind is None:
             raise ProtocolError(
-                f"there is no request {method[:40]!r} at this agent, so nothing was done: open "
-                f"the agent with the feature that declares it, or upgrade the agent"
+                f"the agent or a server does not know the request {method[:40]!r}, so nothing was "
+                f"done: open the agent and all servers with the feature that declares it, or "
+                f"upgrade them"
             )
         request: Request[Any] = loads(body, kind, validate=True)
         return request
