@@ -108,6 +108,7 @@ class AntiEntropy:
         files: RegistrationFiles | None = None,
         agents: Callable[[], int] = lambda: 1,
         publisher: Callable[[LocalState], Publisher] | None = None,
+        maintenance: str | None = None,
     ) -> None:
         self.local = LocalState(node, self._tell_publisher)
         self._publisher = None if publisher is None else publisher(self.local)
@@ -147,6 +148,9 @@ class AntiEntropy:
         self._reconnected = trio.Event()
         if files is not None:
             self.local.restore(files.saved, files.load_results(), now=self._compare_at)
+        if maintenance is not None:
+            self.local.maintain(NODE, maintenance)
+            self._disk.version += 1
 
     def _tell_publisher(self, key: str) -> None:
         if self._publisher is not None:

@@ -18,7 +18,7 @@ from catalog.features.local.anti_entropy import AntiEntropy, Publisher
 from catalog.features.local.cached import LookupCache
 from catalog.features.local.checks import CheckRunner
 from catalog.features.local.persistence import open_registration_files
-from catalog.features.local.registrations import NODE, LocalState
+from catalog.features.local.registrations import LocalState
 from catalog.features.local.requests import Deregister, Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
@@ -62,10 +62,9 @@ class Registrar(Registrations):
             files=open_registration_files(config),
             agents=lambda: sum(one.alive for one in node.agents.known.values()),
             publisher=None if publishing is None else publishing.publisher_for,
+            maintenance=maintenance,
         )
         self.local = self.anti_entropy.local
-        if maintenance is not None:
-            self.local.maintain(NODE, maintenance)
         self._cache = LookupCache(
             node.relay, node.nursery, node.random, authorized=config.acl.enabled
         )

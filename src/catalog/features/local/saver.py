@@ -50,12 +50,12 @@ class Saver:
         local, files = self.local, self.files
         try:
             while files is not None:
+                with suppress(CatalogError):  # the next request that changes something reports it
+                    await self.save()
                 await trio.sleep(SAVE_SECONDS)
                 results = local.results(now=trio.current_time()) if local.reported else None
                 local.reported = False
                 await trio.to_thread.run_sync(files.save_results, results)
-                with suppress(CatalogError):  # the next request that changes something reports it
-                    await self.save()
         finally:
             if self.files is not None:
                 self.files.save_results(self.local.results(now=trio.current_time()))

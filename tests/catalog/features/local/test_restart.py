@@ -10,6 +10,7 @@ import rumor
 from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.features.local import local
+from catalog.features.local.persistence import REGISTRATIONS
 from catalog.features.local.registrar import Registrar
 from catalog.testing import open_cluster
 from tests.catalog.backups import restore, save
@@ -52,6 +53,20 @@ async def test_a_node_may_start_in_maintenance_mode(agents):
 
     await agent.maintain(enable=False)
     assert 1 == len((await agent.lookup("web")).instances)
+
+
+async def test_the_maintenance_of_a_start_outlasts_a_restart(agents, eventually):
+    """It is saved although nothing else changes."""
+    settings = {"server": True, "bootstrap_expect": 1, "data_dir": agents.directory / "s"}
+    await agents.start("s", features=[local(maintenance="new disks")], **settings)
+    await eventually(trio.Path(agents.directory, "s", REGISTRATIONS).exists)
+    await agents.crash("s")
+
+    agent = await agents.start("s", **settings)
+    await agent.register(Service("web"))
+
+    (instance,) = (await agent.lookup("web", healthy=False)).instances
+    assert ["new disks"] == [state.notes for state in instance.node_checks]
 
 
 @pytest.mark.parametrize("token", ["", "secret"])
