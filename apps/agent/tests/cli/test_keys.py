@@ -320,3 +320,21 @@ async def test_a_watcher_hands_each_change_to_a_program(run: Run, tmp_path: Path
 
     assert (1, True) == (status, "status 3" in err)
     assert "view" == json.loads(told.read_text())["kind"]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform == "win32", reason="it needs `ulimit`")
+@pytest.mark.parametrize("verb", ["get", "export"])
+async def test_output_that_is_cut_short_is_an_error(agent: Agent, tmp_path: Path, verb: str):
+    """The file takes only a part, as on a full disk. Containers often set `PYTHONUNBUFFERED`."""
+    await agent.put("large", bytes(100_000))
+    script = f'ulimit -f 20; exec "$0" -Bum catalog_agent kv {verb} large --agent "$1" > "$2"'
+
+    done = await trio.run_process(
+        ["sh", "-c", script, sys.executable, agent.address, tmp_path / "out"],
+        check=False,
+        capture_stderr=True,
+    )
+
+    assert 1 == done.returncode
+    assert b"too large" in done.stderr

@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from io import FileIO
 
 from catalog_agent.cli.app import run
 from catalog_agent.exit_status import FAILED, Failure
@@ -22,6 +23,7 @@ __all__ = ["main"]
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; return its exit status (see `catalog_agent.exit_status`)."""
     use_utf8_streams()
+    _buffer_output()
     try:
         return run(sys.argv[1:] if arguments is None else arguments)
     except Failure as failure:
@@ -34,3 +36,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except BrokenPipeError:  # the reader of the output has exited
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
+
+
+def _buffer_output() -> None:
+    """Undo `PYTHONUNBUFFERED`, with which Python silently drops the rest of a short write.
+
+    A full disk would cut an export short without an error. Each line is still written at once.
+    """
+    out = sys.stdout
+    if out is sys.__stdout__ and isinstance(getattr(out, "buffer", None), FileIO):
+        sys.stdout = open(  # noqa: SIM115 - it is used until the process ends
+            out.fileno(), "w", buffering=1, encoding=out.encoding, errors=out.errors, closefd=False
+        )
