@@ -79,6 +79,7 @@ def export_file(backup: str | Path, file: str | Path) -> None:
     """
     file, disk = Path(file), RealDisk()
     with _scratch_file(file) as copy:
+        copy.touch(mode=0o600)  # as private as the backup
         try:
             with open_backup(Path(backup)) as (mark, chunks), copy.open("wb") as target:
                 target.writelines(chunks)

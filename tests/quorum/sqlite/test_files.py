@@ -308,6 +308,13 @@ def test_the_import_of_a_file_whose_application_has_crashed_says_what_to_do(tmp_
         import_file(tmp_path / "crashed", tmp_path / "backup")
 
 
+def test_an_exported_file_is_as_private_as_its_backup(tmp_path):
+    """Both hold all the data."""
+    import_file(ordinary(tmp_path / "app.sqlite", ""), tmp_path / "backup")
+    export_file(tmp_path / "backup", tmp_path / "out")
+    assert (tmp_path / "backup").stat().st_mode == (tmp_path / "out").stat().st_mode
+
+
 @pytest.mark.parametrize("suffix", ["-wal", "-journal"])
 def test_no_file_is_exported_beside_the_log_of_an_earlier_one(tmp_path, suffix):
     """SQLite would put the old pages into the new file."""
