@@ -62,7 +62,7 @@ async def test_a_server_and_its_tools_refuse_a_later_directory(release, capsys, 
         ("recover", ["--members", "a", "--yes"]),
     ):
         assert 1 == main([tool, str(directory), *options])
-        assert "use the later release" in capsys.readouterr().out
+        assert "use the later release" in "".join(capsys.readouterr())
     assert before == files_in(directory)
 
 

@@ -205,7 +205,7 @@ def run(options: Namespace) -> int:
         copy_files(directory, copy)
         perform(plan, disk=disk)
     except (QuorumError, OSError) as error:
-        write(f"refused: {error}\n")
+        sys.stderr.write(f"refused: {error}\n")
         return 1
     write(f"\nDone. The files as they were are in {copy}. Start the server, then add others.\n")
     return 0

@@ -150,7 +150,7 @@ def run(options: Namespace) -> int:
             return 0
         perform(damage, disk=RealDisk())
     except (QuorumError, OSError) as error:
-        write(f"refused: {error}\n")
+        sys.stderr.write(f"refused: {error}\n")
         return 1
     write(f"\nDone: {damage.aside} has the old data. Start the server.\n")
     return 0

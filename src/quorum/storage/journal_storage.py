@@ -359,6 +359,11 @@ class JournalStorage:
                     f"{_describe(error)} for {place}. This server acknowledges nothing more; what "
                     "it acknowledged is safe. Free some space, then restart it"
                 )
+            case PermissionError():
+                self._closed = (
+                    f"{place} cannot be used: {_describe(error)}. What this server acknowledged is "
+                    "safe. Give the directory and its files to the server's user, then restart it"
+                )
             case _:
                 self._closed = (
                     f"{place} failed: {_describe(error)}. This server acknowledges nothing more; "

@@ -128,7 +128,7 @@ def test_a_directory_in_use_is_refused(directory: Path, capsys: pytest.CaptureFi
     before = content(directory)
     for options in ([], ["--yes"]):
         assert main(["recover", str(directory), "--members", "n1", *options]) == 1
-        assert "a server runs on" in capsys.readouterr().out
+        assert "a server runs on" in capsys.readouterr().err
     assert before == content(directory)
     files.close()
 
@@ -139,7 +139,7 @@ def test_members_without_the_survivor_are_refused(
     """Only the survivor has the data."""
     before = content(directory)
     assert main(["recover", str(directory), "--members", "n4,n5", "--yes"]) == 1
-    assert "belongs to 'n1'" in capsys.readouterr().out
+    assert "belongs to 'n1'" in capsys.readouterr().err
     assert before == content(directory)
 
 
@@ -177,7 +177,7 @@ def test_a_first_index_within_the_log_is_refused(
 ) -> None:
     """Indexes would be used twice, as after a recovery with a clock that is far behind."""
     assert main(["recover", str(directory), "--members", "n1", "--yes", "--first-index", "5"]) == 1
-    assert "correct this machine's clock" in capsys.readouterr().out
+    assert "correct this machine's clock" in capsys.readouterr().err
 
 
 def test_damage_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -188,7 +188,7 @@ def test_damage_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) 
     path.write_bytes(data)
     before = content(directory)
     assert main(["recover", str(directory), "--members", "n1", "--yes"]) == 1
-    assert "is damaged" in capsys.readouterr().out
+    assert "is damaged" in capsys.readouterr().err
     assert before == content(directory)
 
 
@@ -198,7 +198,7 @@ def test_a_directory_without_a_journal_is_refused(
     """An empty directory stays empty, a missing one missing."""
     for place in (tmp_path, tmp_path / "missing"):
         assert main(["recover", str(place), "--members", "n1", "--yes"]) == 1
-        assert "refused: " in capsys.readouterr().out
+        assert "refused: " in capsys.readouterr().err
     assert [] == list(tmp_path.iterdir())
 
 

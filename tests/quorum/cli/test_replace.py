@@ -110,7 +110,7 @@ def test_the_directory_is_set_aside(
     assert {} == content(directory)
     assert [directory] == list(directory.parent.iterdir())
     assert main(["replace", str(directory), "--yes"]) == 1
-    assert "has no journal" in capsys.readouterr().out
+    assert "has no journal" in capsys.readouterr().err
     files = open_files(directory)
     assert 0 == files.load()[0].entries.last
     files.close()
@@ -122,7 +122,7 @@ def test_a_sound_directory_is_left_alone(
     """A mistyped command must not discard an intact directory."""
     before = content(directory)
     assert main(["replace", str(directory), "--yes"]) == 1
-    assert "nothing is wrong" in capsys.readouterr().out
+    assert "nothing is wrong" in capsys.readouterr().err
     assert before == content(directory)
 
 
@@ -133,7 +133,7 @@ def test_a_directory_in_use_and_older_damage_are_left_alone(
     files = open_files(directory)
     files.load()
     assert main(["replace", str(directory), "--yes"]) == 1
-    assert "a server runs on" in capsys.readouterr().out
+    assert "a server runs on" in capsys.readouterr().err
     files.close()
     flip(journals(directory)[0], 10)
     (directory / "damaged-1").mkdir()

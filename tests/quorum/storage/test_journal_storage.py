@@ -302,7 +302,7 @@ async def test_an_error_names_the_file() -> None:
         raise PermissionError(errno.EACCES, "not yours", "/j/some-file")
 
     storage = journal(Path("/j"), disk=FaultyDisk(before))
-    with pytest.raises(StorageError, match="not yours: '/j/some-file'"):
+    with pytest.raises(StorageError, match=r"not yours: '/j/some-file'.* the server's user"):
         await storage.load()
     await storage.close()
 
