@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 import runpy
 import shutil
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -212,9 +214,8 @@ def test_invalid_members_are_a_usage_error(
     assert "--members" in capsys.readouterr().err
 
 
-@pytest.mark.filterwarnings("ignore:.*found in sys.modules")
 @pytest.mark.parametrize("name", ["backup", "recover"])
 def test_a_module_that_was_a_program_in_release_0_2_fails_and_names_the_command(name):
     """An old script must not take it for a success."""
     with pytest.raises(SystemExit, match=f"nothing was done: use the command `quorum {name}`"):
-        runpy.run_module(f"quorum.{name}", run_name="__main__")
+        runpy.run_path(inspect.getfile(import_module(f"quorum.{name}")), run_name="__main__")
