@@ -1,6 +1,6 @@
 """Makes all servers run each command with the same build of SQLite.
 
-Builds differ in functions, rounding and options. So the build is a part of the replicated state:
+Builds differ in functions, rounding, options and extensions. So the build is replicated state:
 
 1. A server announces its build in the log when it starts, unless that one is in force. A build is
    in force once a majority of the voters has announced it.
@@ -20,12 +20,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from functools import cache
 from hashlib import blake2b
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import cbor2
 from attrs import astuple, evolve, field, frozen
 
 from quorum.core.messages import Index, NodeId
+from quorum.sqlite.preparation import Prepare, call_prepare
 
 GUIDE: Final = 'see "A new build of SQLite" in the guide to quorum.sqlite'
 
@@ -36,8 +37,28 @@ def own_build() -> str:
     with closing(sqlite3.Connection(":memory:")) as db:
         facts = db.execute("SELECT sqlite_source_id()").fetchall()
         facts += db.execute("PRAGMA compile_options").fetchall()
-    hashed = blake2b(repr((facts, platform.machine())).encode(), digest_size=4)
-    return f"{sqlite3.sqlite_version} ({hashed.hexdigest()})"
+    return f"{sqlite3.sqlite_version} ({_hash((facts, platform.machine()))})"
+
+
+def own_extensions(prepare: Prepare) -> str:
+    """Name the extensions that `prepare` loads here, by a hash of their functions and modules.
+
+    Functions in Python belong to the release, like its commands, so a release may add them.
+    """
+    with closing(sqlite3.Connection(":memory:")) as db:
+        before, created = _names(db), set[str]()
+        call_prepare(prepare, db, created.add)
+        added = _names(db) - before - created
+    return f" with extensions ({_hash(sorted(added))})" if added else ""
+
+
+def _names(db: sqlite3.Connection) -> set[str]:
+    rows: list[Any] = [*db.execute("PRAGMA function_list"), *db.execute("PRAGMA module_list")]
+    return {name.lower() for name, *_ in rows}
+
+
+def _hash(facts: object) -> str:
+    return blake2b(repr(facts).encode(), digest_size=4).hexdigest()
 
 
 @frozen

@@ -29,7 +29,7 @@ from quorum.machine.state_machine import Failed
 from quorum.objects.commands import Command, Path
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated
-from quorum.sqlite.builds import GUIDE, Builds, own_build
+from quorum.sqlite.builds import GUIDE, Builds, own_build, own_extensions
 from quorum.sqlite.connection import STEPS_MAX
 from quorum.sqlite.files import Files
 from quorum.trio.replica import Replica
@@ -78,9 +78,9 @@ class Calls(Replicated[Any]):
     files: Files
     reads_concurrently = True
 
-    def __init__(self, state: object, call_bytes_max: float) -> None:
+    def __init__(self, state: Any, call_bytes_max: float) -> None:
         super().__init__(state, call_bytes_max=call_bytes_max - _DATED.size)
-        self.builds, self.build = Builds(), own_build()
+        self.builds, self.build = Builds(), own_build() + own_extensions(state.prepare_connection)
         self.index: Index = 0
         self.time = 0
         """The index of the last call, and its Unix time in milliseconds."""
@@ -137,7 +137,7 @@ class Calls(Replicated[Any]):
                 raise
             result = Failed(f"OperationalError: {writer.problem}")
         problem = writer.end_command(keep=not isinstance(result, Failed))
-        if writer.must_be_alone and not self.is_alone:
+        if writer.must_be_in_memory or (writer.must_be_alone and not self.is_alone):
             raise MustBeAlone
         if problem and not isinstance(result, Failed):
             result = Failed(f"NotSupportedError: {problem}")

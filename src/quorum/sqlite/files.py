@@ -130,6 +130,8 @@ class Files:
         with self._lock:
             old = self._replace_writer()
         old.dispose()
+        if old.must_be_in_memory:
+            self.writer.keep_in_memory()
 
     def _replace_writer(self) -> Writer:
         old, self.writer = self.writer, self._connect()

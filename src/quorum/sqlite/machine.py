@@ -228,8 +228,7 @@ class DatabaseMachine(StoredSessions):
         before = commands.time, commands.builds, commands.schema
         commands.is_alone = alone
         if alone:
-            commands.files.reconnect()
-            commands.state = bound(commands.state, db=self._writer, _calls=commands)
+            self._reconnect()
         try:
             results = super().apply(entries)
         except MustBeAlone:
@@ -238,7 +237,14 @@ class DatabaseMachine(StoredSessions):
             self._load_sessions()
             raise
         self._commit(entries.last)
+        if self._writer.is_in_memory:
+            self._reconnect()
         return results
+
+    def _reconnect(self) -> None:
+        commands = self._commands
+        commands.files.reconnect()
+        commands.state = bound(commands.state, db=self._writer, _calls=commands)
 
     # Our own table.
 

@@ -16,9 +16,9 @@ from quorum.errors import ConfigError
 Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
 """See `Database.prepare_connection`."""
 
+_CREATORS: Final = ("create_function", "create_aggregate", "create_window_function")
 _METHODS: Final = frozenset(
-    {"create_function", "create_aggregate", "create_window_function"}
-    | {"enable_load_extension", "load_extension", "set_trace_callback"}
+    {"enable_load_extension", "load_extension", "set_trace_callback"}
     | {"cursor", "execute", "executescript"}
 )
 _PRAGMAS: Final = frozenset({"cache_size", "temp_store", "recursive_triggers"})
@@ -30,8 +30,13 @@ _CALLS: Final = frozenset({sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION})
 """The actions of a `SELECT` without tables, by which some extensions are set up."""
 
 
-def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> Any:
-    """Let the application prepare a connection, and return the row factory for its calls."""
+def call_prepare(
+    prepare: Prepare, db: sqlite3.Connection, created: Callable[[str], None] = lambda _: None
+) -> Any:
+    """Let the application prepare a connection, and return the row factory for its calls.
+
+    `created` gets the name of each function that is written in Python.
+    """
     refused: list[str] = []
 
     def authorize(action: int, name: str | None, value: str | None, *_: object) -> int:
@@ -41,7 +46,7 @@ def call_prepare(prepare: Prepare, db: sqlite3.Connection) -> Any:
         refused.append(f"PRAGMA {name}" if is_pragma else "tables, other databases or transactions")
         return sqlite3.SQLITE_DENY
 
-    restricted: Any = _Restricted(db)
+    restricted: Any = _Restricted(db, created)
     sqlite3.Connection.set_authorizer(db, authorize)
     try:
         prepare(restricted)
@@ -66,7 +71,12 @@ class _Restricted:
 
     row_factory = None
 
-    def __init__(self, db: sqlite3.Connection) -> None:
+    def __init__(self, db: sqlite3.Connection, created: Callable[[str], None]) -> None:
+        def create(method: str, name: str, *args: Any, **kwargs: Any) -> None:
+            getattr(db, method)(name, *args, **kwargs)
+            created(name.lower())
+
+        vars(self).update((method, partial(create, method)) for method in _CREATORS)
         vars(self).update((name, getattr(db, name)) for name in _METHODS if hasattr(db, name))
         vars(self)["create_collation"] = partial(_create_collation, db)
 

@@ -19,6 +19,12 @@ ROWID_MAX: Final = 2**63 - 1
 
 ROWID_RESERVED: Final = f"the row ID {ROWID_MAX} is reserved: use a smaller one"
 
+CRISISMERGE_MAX: Final = 100
+"""The segments on one level of a full-text index. With 2,000 in all, SQLite reports a full disk."""
+
+_CONTENT: Final = re.compile(r"""(?is)\busing\s+fts([45]).*\bcontent\s*=\s*['"`\[]?([^'"`\],)]+)""")
+"""Finds the version of a full-text index whose content is in another table, and that table."""
+
 _GAP: Final = r"(?:\s|--[^\n]*\n|/\*.*?\*/)+"
 _DEFERRED: Final = re.compile(rf"(?is)(?<!not )\bdeferrable{_GAP}initially{_GAP}deferred\b")
 
@@ -63,6 +69,15 @@ def last_rowid_query(run: Callable[[str], list[Any]]) -> str:
         rows = f"SELECT 1 FROM {quoted(name)} WHERE {column} = {ROWID_MAX}"  # noqa: S608 - quoted
         cases += f"WHEN EXISTS ({rows}) THEN 1 "
     return f"SELECT 1 WHERE CASE WHEN 0 THEN 0 {cases} END"
+
+
+def merge_problem(run: Callable[[str], list[Any]]) -> str:
+    """Return the reason why a full-text index could get too many segments, if one could."""
+    shadows = "SELECT name FROM pragma_table_list WHERE type = 'shadow' AND name GLOB '*_config'"
+    for (name,) in sorted(run(f"{shadows} AND ncol = 2 AND wr")):
+        if run(f"SELECT 1 FROM {quoted(name)} WHERE k = 'crisismerge' AND v > {CRISISMERGE_MAX}"):  # noqa: S608
+            return f"crisismerge in {name} must be at most {CRISISMERGE_MAX}: set a lower value"
+    return ""
 
 
 def schema_problem(definitions: list[str], asked_for_now: set[str]) -> str:
@@ -185,6 +200,27 @@ class Dependents:
                     f"the virtual table {name} could not be read any more ({error}): drop it, "
                     f"create it again under its final name, and fill it"
                 )
+        return self._renumbering(removed & names)
+
+    def _renumbering(self, changed: set[str]) -> str:
+        """Return the reason why a full-text index would find wrong rows in one of these tables."""
+        virtual = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND NOT rootpage"
+        key = "SELECT upper(type) FROM pragma_table_info(?) WHERE pk"
+        for name, sql in sorted(self._run(virtual)):
+            found, index = _CONTENT.search(sql), quoted(name)
+            table = found[2].strip().lower() if found else ""
+            if found and table in changed and self._run(key, table) != [("INTEGER",)]:
+                rank, one = (", rank", ", 1") if found[1] == "5" else ("", "")
+                check = f"INSERT INTO {index} ({index}{rank}) VALUES ('integrity-check'{one})"  # noqa: S608
+                try:
+                    self._run(check)
+                except sqlite3.Error as error:
+                    if is_local(error):
+                        raise
+                    return (
+                        f"the full-text index {name} would find wrong rows, because a rebuild "
+                        f"renumbers those of {table}: run the index's command 'rebuild' afterwards"
+                    )
         return ""
 
     def _present_names(self) -> set[str]:

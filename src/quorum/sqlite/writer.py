@@ -12,6 +12,7 @@ is repeated *alone*, in a transaction of its own on a new connection, as on ever
 - `ROLLBACK TO` ends open statements if any command of the transaction has changed the schema.
 - A damaged full-text index fails in another way on a connection that has used it before.
 - SQLite reports the end of the row IDs as a full disk. Alone, each statement is checked for that.
+  If a single one gets there and fails, it is repeated *in memory*, where no disk can be the cause.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from quorum.sqlite.rules import (
     check_foreign_keys,
     index_problem,
     last_rowid_query,
+    merge_problem,
     schema_problem,
 )
 
@@ -116,6 +118,9 @@ class Writer(Connection):
         """The reason why the command under way must be undone, even if it succeeds."""
         self.must_be_alone = False
         """True if the outcome of the last command counts only if that was alone."""
+        self.must_be_in_memory = False
+        """True if the last command has met either a full disk or the end of the row IDs."""
+        self.is_in_memory = False
         self._functions = Functions(self._refuse)
         self._changes_tables = self._in_migration = self._is_alone = self._is_over_limit = False
         self._rowid_query = (-1, "")
@@ -165,6 +170,12 @@ class Writer(Connection):
         if self.fault is not None:
             raise self.fault
         return super().run(sql, *parameters)
+
+    def keep_in_memory(self) -> None:
+        """Write nothing to a disk before a commit."""
+        self.is_in_memory = True
+        self.run("PRAGMA cache_spill = OFF")
+        self.run("PRAGMA temp_store = MEMORY")
 
     def begin_command(self, seed: str, time: int | None, *, alone: bool) -> None:
         """Begin a command in the open transaction."""
@@ -247,6 +258,8 @@ class Writer(Connection):
         self._is_over_limit = self.must_be_alone = False
         self._running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
         self._dropped.clear()
+        if alone:
+            self._update_rowid_query()
         self.run("SAVEPOINT quorum_command")
         self._begin_call()
 
@@ -258,7 +271,7 @@ class Writer(Connection):
         if not self.in_transaction:
             self.must_be_alone = True
             return self.problem or "a ROLLBACK conflict clause or trigger has undone the command"
-        self._check_rowids()
+        self._check_rows()
         if self._changes_tables:
             self.problem = self.problem or self.index_problem()
         if self._changes_tables or self._functions.asked_for_now:
@@ -273,10 +286,13 @@ class Writer(Connection):
         if version != self._rowid_query[0]:
             self._rowid_query = version, last_rowid_query(self.run)
 
-    def _check_rowids(self) -> None:
+    def _check_rows(self) -> None:
+        """Look for the rows after which SQLite would report a full disk."""
         self._update_rowid_query()
         if self.run(self._rowid_query[1]):
             self.problem = ROWID_RESERVED
+        if self._configured:
+            self.problem = self.problem or merge_problem(self.run)
 
     def _release(self, *, keep: bool) -> None:
         if not keep:
@@ -320,7 +336,7 @@ class Writer(Connection):
         if cursor.lastrowid == ROWID_MAX:
             self.problem = ROWID_RESERVED
         elif self._is_alone and self._in_call:
-            self._check_rowids()
+            self._check_rows()
 
     def before_step(self, cursor: Cursor) -> None:
         """Raise if the command has caught an error after which it must not go on."""
@@ -339,8 +355,9 @@ class Writer(Connection):
         if code in _FINAL_ONLY_ALONE and self._in_call and not self._is_alone:
             self.must_be_alone, self.problem = True, "this attempt has ended, and is repeated"
             return sqlite3.OperationalError(self.problem)
-        if code == sqlite3.SQLITE_FULL and self.run("SELECT last_insert_rowid()") == [(ROWID_MAX,)]:
-            self.problem = ROWID_RESERVED
+        if code == sqlite3.SQLITE_FULL and self._may_have_used_last_rowid():
+            self.must_be_in_memory = not self.is_in_memory
+            self.problem = ROWID_RESERVED if self.is_in_memory else str(error)
             return sqlite3.NotSupportedError(self.problem)
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_LOCKED_VTAB):
             # We hold the write lock, so the command is in its own way, as on all other servers.
@@ -353,6 +370,11 @@ class Writer(Connection):
             self.fault = error
             return error
         return super().judge(error)
+
+    def _may_have_used_last_rowid(self) -> bool:
+        """Return whether a command has `AUTOINCREMENT`. A migration is never repeated."""
+        has_counters = '"sqlite_sequence"' in self._rowid_query[1]
+        return has_counters and self._in_call and not self._in_migration
 
     # Callbacks of SQLite.
 

@@ -213,6 +213,27 @@ def test_a_build_that_lacks_what_an_index_uses_says_so(tmp_path, monkeypatch, ex
         machine.open(tmp_path)
 
 
+async def test_a_server_that_skips_an_extension_applies_no_command(nursery, autojump_clock):
+    """It would fail where the others succeed. A function in Python is part of a release."""
+    starting = []
+
+    class Extended(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_function(f"of_{starting[-1]}", 0, int)
+            if starting[-1] != "cem":  # an extension, too, creates functions behind our back
+                db.cursor().connection.create_function("loaded", 0, int)
+
+    cluster = DiskCluster(nursery, Extended, Members(voters=NAMES), Config())
+    for name in NAMES:
+        starting.append(name)
+        await cluster.start(name)
+    await cluster.replicas["ann"].do(Shop.run, ["INSERT INTO codes VALUES (loaded())"])
+    await trio.sleep(1)
+    assert ["cem"] == list(cluster.failures)
+    assert "with extensions" in str(cluster.failures["cem"])
+
+
 def free_address() -> str:
     """Return an address on which nothing listens."""
     with socket.create_server(("127.0.0.1", 0)) as probe:

@@ -16,6 +16,7 @@ from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, select, start
 
 LAST = 2**63 - 1
 COUNTED = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)"
+TRIGGER = "CREATE TRIGGER g AFTER INSERT ON items"
 NEXT = "INSERT INTO t VALUES (NULL)"
 
 
@@ -109,6 +110,11 @@ def test_a_full_text_index_ranks_by_the_options_in_the_file():
         [f"UPDATE sqlite_sequence SET seq = {LAST}", NEXT],
         ["UPDATE sqlite_sequence SET seq = 1e19"],
         [f"INSERT INTO t VALUES ({LAST}), (5)"],
+        [f"INSERT INTO t VALUES ({LAST}), (5), (NULL)"],
+        [
+            f"{TRIGGER} BEGIN INSERT INTO t VALUES ({LAST}); {NEXT}; END",
+            ADD("a"),
+        ],
         [f"INSERT INTO t VALUES ({LAST - 1}), (NULL), (NULL)"],
         ["CREATE TABLE new (a)", f"INSERT INTO new (rowid) VALUES ({LAST}), (1)"],
     ],
@@ -120,6 +126,37 @@ def test_no_command_reaches_the_last_row_id(statements, catch):
     _, refused, later = outcomes(first, run(*statements, catch=catch), last)
     assert f"row ID {LAST} is reserved" in refused.reason
     assert not isinstance(later, Failed)
+
+
+def test_a_full_disk_that_has_passed_is_not_taken_for_the_last_row_id():
+    """The command succeeds in memory. Later ones may use the disk again."""
+    machine, large = start(), run("INSERT INTO codes SELECT zeroblob(1e6)")
+    apply(machine, 1, run(COUNTED))
+    files = machine.machine.files
+    reconnect = files.reconnect
+
+    def fill_disk_once_more() -> None:
+        files.reconnect = reconnect
+        reconnect()
+        files.writer.run("PRAGMA max_page_count = 20")
+
+    files.reconnect = fill_disk_once_more
+    files.writer.run("PRAGMA max_page_count = 20")
+    apply(machine, 2, large)
+    assert [[1]] == select(machine, "SELECT count(*) FROM codes")
+    assert [(0,)] != files.writer.run("PRAGMA cache_spill")
+
+
+@pytest.mark.parametrize("rows", [0, pytest.param(4200, marks=pytest.mark.long)])
+def test_a_full_text_index_cannot_be_told_to_keep_all_segments(rows):
+    """With 2,000 of them SQLite would report a full disk."""
+    option = "INSERT INTO f (f, rank) VALUES ('{}', {})".format
+    create = run("CREATE VIRTUAL TABLE f USING fts5(a)", option("automerge", 0))
+    fill = [f"INSERT INTO f (rowid, a) VALUES ({-row}, 'a')" for row in range(rows)]
+    high, low = run(option("crisismerge", 5000), *fill), run(option("crisismerge", 100), *fill)
+    _, refused, accepted = outcomes(create, high, low)
+    assert "must be at most 100" in refused.reason
+    assert not isinstance(accepted, Failed)
 
 
 def test_no_command_sees_the_changes_of_its_connection():

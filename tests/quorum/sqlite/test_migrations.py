@@ -301,3 +301,22 @@ def test_a_database_does_not_open_with_a_release_that_lacks_a_command(tmp_path):
     with pytest.raises(MachineTooOld, match="`clear` is missing"):
         older.open(tmp_path)
     older.close()
+
+
+@pytest.mark.parametrize("module", ["fts4", "fts5"])
+def test_a_rebuild_must_not_renumber_the_content_of_a_full_text_index(module):
+    """The table has no `INTEGER PRIMARY KEY`, and a gap in its row IDs."""
+    script = """CREATE TABLE new (code TEXT); INSERT INTO new SELECT code FROM codes;
+        DROP TABLE codes; ALTER TABLE new RENAME TO codes;"""
+    index = f"CREATE VIRTUAL TABLE f USING {module}(code, content='codes')"
+    fill = "INSERT INTO f (f) VALUES ('rebuild')"
+    forgetful, careful = start(kind=release(script)), start(kind=release(script + fill))
+    for machine in (forgetful, careful):
+        rows = "INSERT INTO codes (rowid, code) VALUES (2, 'a'), (3, 'b')"
+        apply(machine, 1, run(rows, index, fill))
+    with pytest.raises(sqlite3.NotSupportedError, match="index f would find wrong rows"):
+        forgetful.rehearsal(2)()
+    careful.rehearsal(2)()
+    switch_version(careful, 1, 2, 2)
+    for machine in (forgetful, careful):
+        assert [["a"]] == select(machine, "SELECT code FROM f WHERE f MATCH 'a'")

@@ -353,11 +353,32 @@ class Document(sa.TypeDecorator[object]):
         (sa.Time, "10:30:00", "10:30:00"),
         (sa.UUID, "12ab" * 8, "12ab" * 8),
         (Document, "[1, 2]", "[1, 2]"),
-        (sa.Integer, "7.5", 7),
+        (sa.Integer, "007", 7),
+        (sa.Numeric, "7.50", 7.5),
+        (sa.Boolean, "1", 1),
+        (sa.LargeBinary, "pear", b"pear"),
     ],
 )
 def test_a_new_type_turns_no_date_or_document_into_a_number(kind, old, new):
     """Plain Alembic leaves only the year of a date. A cast to a number is still made."""
+    machine, _ = converted(old, kind)
+    assert [] == select(machine, "SELECT 1 FROM pragma_table_info('items') WHERE type = 'TEXT'")
+    assert [[new]] == select(machine, "SELECT name FROM items")
+
+
+@pytest.mark.parametrize(
+    ("kind", "old"),
+    [(sa.Integer, "7.5"), (sa.Float, "7 kg"), (sa.Boolean, "true"), (sa.UUID, "1234" * 8)],
+)
+def test_a_new_type_that_would_change_a_value_is_refused(kind, old):
+    """The error names the column and the value."""
+    machine, result = converted(old, kind)
+    assert f"items.name would turn '{old}' into" in result.reason
+    assert [[old]] == select(machine, "SELECT name FROM items")
+
+
+def converted(old: str, kind):
+    """Return a machine in which Alembic has changed the type of a name, and the result of that."""
 
     class Converting(Shop):
         @command
@@ -368,9 +389,7 @@ def test_a_new_type_turns_no_date_or_document_into_a_number(kind, old, new):
                     batch.alter_column("name", type_=kind)
 
     machine = start(kind=Converting)
-    apply(machine, 1, run(ADD(old)), encode(Converting.convert))
-    assert [] == select(machine, "SELECT 1 FROM pragma_table_info('items') WHERE type = 'TEXT'")
-    assert [[new]] == select(machine, "SELECT name FROM items")
+    return machine, apply(machine, 1, run(ADD(old)), encode(Converting.convert))[1]
 
 
 def test_the_writes_of_a_raw_cursor_are_committed():
@@ -401,3 +420,26 @@ def test_the_shortcuts_of_a_raw_connection_have_the_same_database():
     machine = start(kind=Loading)
     apply(machine, 1, encode(Loading.load))
     assert [[1], [2], [3]] == select(machine, "SELECT a FROM t ORDER BY a")
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda raw: raw.create_function("lower", 1, str),
+        lambda raw: raw.driver_connection.create_collation("backwards", max),
+        lambda raw: raw.set_authorizer(None),
+        lambda raw: raw.total_changes,
+    ],
+    ids=["function", "collation", "authorizer", "changes"],
+)
+def test_a_raw_connection_refuses_what_the_database_refuses(use):
+    """None of these may be ignored."""
+
+    class Raw(Shop):
+        @command
+        def use(self) -> None:
+            with open_connection(self.db) as connection:
+                use(connection.connection)
+
+    (result,) = apply(start(kind=Raw), 1, encode(Raw.use))
+    assert result.reason.startswith("NotSupportedError")

@@ -111,18 +111,21 @@ class Toys(Shop):
                 session.add_all(balls)
 
     @command
-    def plant(self) -> None:
+    def plant(self, *, flush: bool = True) -> None:
         """Write a tree and another table, as the guide says."""
         with open_session(self.db) as session:
             session.add(Node(children=[Node(children=[Node()]), Node()]))
-            session.flush()
+            if flush:
+                session.flush()
             session.add(Box())
 
     @command
     def link(self, nodes: int) -> None:
         """Add nodes with two boxes each."""
         with open_session(self.db) as session:
-            session.add_all(Node(boxes=[Box(), Box()]) for _ in range(nodes))
+            session.add_all(boxes := [Box(), Box()])
+            session.flush()
+            session.add_all(Node(boxes=boxes) for _ in range(nodes))
 
     @command
     def shelve(self) -> None:
@@ -169,6 +172,27 @@ def test_a_flush_between_a_tree_and_another_table_keeps_servers_equal():
         apply(machine, 1, encode(Toys.plant))
     assert [[4]] == select(machines[0], "SELECT count(*) FROM nodes")
     assert 1 == len({machine.state_digest() for machine in machines})
+
+
+AUDIT = "CREATE TRIGGER {0}_log AFTER INSERT ON {0} BEGIN INSERT INTO codes VALUES (NULL); END"
+PLAIN = "ALTER TABLE {} DROP COLUMN token"
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_refused"),
+    [
+        ([], True),
+        ([PLAIN.format("boxes")], False),
+        ([each.format(table) for each in (PLAIN, AUDIT) for table in ("boxes", "nodes")], True),
+    ],
+)
+def test_a_tree_is_flushed_with_another_table_only_if_their_order_has_no_effect(
+    changes, is_refused
+):
+    """The ORM would take them from a set."""
+    _, result = apply(start(kind=Toys), 1, run(*changes), encode(Toys.plant, flush=False))
+    assert is_refused == ("refers to itself" in getattr(result, "reason", ""))
+    assert is_refused == isinstance(result, Failed)
 
 
 @pytest.mark.parametrize(
