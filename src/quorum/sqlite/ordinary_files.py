@@ -20,6 +20,7 @@ from quorum.sqlite.rules import (
     check_foreign_keys,
     index_problem,
     last_rowid_query,
+    merge_problem,
     schema_problem,
 )
 from quorum.storage import CHUNK_BYTES
@@ -126,20 +127,22 @@ def _adopt(path: Path, kind: type[Database]) -> int:
     with closing(sqlite3.Connection(path)) as db:
         call_prepare(kind.prepare_connection, db)
 
-        def run(sql: str) -> list[Any]:
-            return db.execute(sql).fetchall()
+        def run(sql: str, *parameters: Any) -> list[Any]:
+            return db.execute(sql, parameters).fetchall()
 
-        if problem := index_problem(run, added_functions(run)):
-            raise sqlite3.NotSupportedError(problem)
-        definitions = run("SELECT sql FROM sqlite_schema WHERE type = 'table'")
-        if problem := schema_problem([sql for (sql,) in definitions], set()):
+        tables = dict(run("SELECT name, sql FROM sqlite_schema WHERE type = 'table'"))
+        if problem := (
+            index_problem(run, added_functions(run))
+            or schema_problem(list(tables.values()), set())
+            or merge_problem(run, (name for name in tables if name.endswith("_config")))
+        ):
             raise sqlite3.NotSupportedError(problem)
         if run(last_rowid_query(run)):
             raise sqlite3.NotSupportedError(ROWID_RESERVED)
         check_foreign_keys(db.execute("PRAGMA foreign_key_check").fetchmany(1))
         version = _version_of(db)
         db.executescript("DROP TABLE IF EXISTS quorum_state; DROP VIEW IF EXISTS quorum_version")
-        create_state_table(lambda sql, *values: db.execute(sql, values), None, version)
+        create_state_table(run, None, version)
         db.commit()
     return version
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 from typing import Any, Final
 
@@ -71,11 +71,12 @@ def last_rowid_query(run: Callable[[str], list[Any]]) -> str:
     return f"SELECT 1 WHERE CASE WHEN 0 THEN 0 {cases} END"
 
 
-def merge_problem(run: Callable[[str], list[Any]]) -> str:
-    """Return the reason why a full-text index could get too many segments, if one could."""
-    shadows = "SELECT name FROM pragma_table_list WHERE type = 'shadow' AND name GLOB '*_config'"
-    for (name,) in sorted(run(f"{shadows} AND ncol = 2 AND wr")):
-        if run(f"SELECT 1 FROM {quoted(name)} WHERE k = 'crisismerge' AND v > {CRISISMERGE_MAX}"):  # noqa: S608
+def merge_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:
+    """Return the reason why options in these tables allow a full-text index too many segments."""
+    has_options = "SELECT 1 FROM pragma_table_list(?) WHERE type = 'shadow' AND ncol = 2 AND wr"
+    for name in sorted(tables):
+        too_high = f"SELECT 1 FROM {quoted(name)} WHERE k = 'crisismerge' AND v > ?"  # noqa: S608
+        if run(has_options, name) and run(too_high, CRISISMERGE_MAX):
             return f"crisismerge in {name} must be at most {CRISISMERGE_MAX}: set a lower value"
     return ""
 

@@ -292,7 +292,7 @@ class Writer(Connection):
         if self.run(self._rowid_query[1]):
             self.problem = ROWID_RESERVED
         if self._configured:
-            self.problem = self.problem or merge_problem(self.run)
+            self.problem = self.problem or merge_problem(self.run, self._configured)
 
     def _release(self, *, keep: bool) -> None:
         if not keep:
@@ -417,7 +417,7 @@ class Writer(Connection):
         """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
         if action == sqlite3.SQLITE_ANALYZE or table.startswith("sqlite_stat"):
             self._has_analyzed = True
-        if action == sqlite3.SQLITE_INSERT and table.endswith("_config"):
+        if action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE) and table.endswith("_config"):
             self._configured.add(table)
         if action in _REMOVES and self._in_migration and not self._dropped:
             self._removed.add(table)

@@ -154,8 +154,9 @@ def test_a_full_text_index_cannot_be_told_to_keep_all_segments(rows):
     create = run("CREATE VIRTUAL TABLE f USING fts5(a)", option("automerge", 0))
     fill = [f"INSERT INTO f (rowid, a) VALUES ({-row}, 'a')" for row in range(rows)]
     high, low = run(option("crisismerge", 5000), *fill), run(option("crisismerge", 100), *fill)
-    _, refused, accepted = outcomes(create, high, low)
-    assert "must be at most 100" in refused.reason
+    direct = run("UPDATE f_config SET v = 5000 WHERE k = 'crisismerge'")
+    _, refused, accepted, *others = outcomes(create, high, low, direct, direct)
+    assert all("must be at most 100" in each.reason for each in (refused, *others))
     assert not isinstance(accepted, Failed)
 
 
@@ -196,6 +197,15 @@ def test_a_file_with_the_last_row_id_is_not_imported(tmp_path):
     with closing(sqlite3.connect(tmp_path / "file")) as db:
         db.executescript(f"{COUNTED}; INSERT INTO t VALUES ({LAST}); DELETE FROM t")
     with pytest.raises(ConfigError, match="is reserved"):
+        import_file(tmp_path / "file", tmp_path / "backup")
+
+
+def test_a_file_whose_full_text_index_keeps_all_segments_is_not_imported(tmp_path):
+    """A command could not have set that option."""
+    with closing(sqlite3.connect(tmp_path / "file")) as db:
+        db.execute("CREATE VIRTUAL TABLE f USING fts5(a)")
+        db.executescript("INSERT INTO f (f, rank) VALUES ('crisismerge', 5000)")
+    with pytest.raises(ConfigError, match="must be at most 100"):
         import_file(tmp_path / "file", tmp_path / "backup")
 
 
