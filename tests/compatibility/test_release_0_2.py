@@ -48,7 +48,7 @@ def test_the_tools_refuse_the_directory(refused_release, capsys, line, directory
     before = files_in(refused_release)
 
     assert 1 == main([*line.split(), str(refused_release / directory)])
-    assert "use the earlier release" in capsys.readouterr().out
+    assert "use the earlier release" in "".join(capsys.readouterr())
     assert before == files_in(refused_release)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib.metadata import version
 from typing import Final
 
@@ -46,5 +47,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.print_help()
         return 2
     module, _ = COMMANDS[options.command]
-    status: int = module.run(options)
+    try:
+        status: int = module.run(options)
+        sys.stdout.flush()
+    except OSError as error:
+        with suppress(OSError):
+            sys.stdout.close()  # or Python tries again when it exits
+        if not isinstance(error, BrokenPipeError):  # the reader has seen enough
+            sys.stderr.write(f"error: {error}; the command may have taken effect\n")
+        return 1
     return status

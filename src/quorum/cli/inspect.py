@@ -43,9 +43,10 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
     for segment in read_segments(disk, directory):
         opening = yield from _describe_segment(segment, each_record=each_record)
         owner = owner or opening
+    is_intact: dict[str, bool] = {}
     for name in names:
         if parse_snapshot_name(name) is not None:
-            yield _describe_snapshot(name, disk.open(directory / name))
+            is_intact[name] = yield from _describe_snapshot(name, disk.open(directory / name))
     if owner is None:
         yield "damaged: no segment opens the journal"
         return
@@ -56,8 +57,9 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
         yield f"damaged: {error}"
         return
     outline = recovery.replay.outline
-    if outline.mark.index > 0 and snapshot_name(outline.mark) not in names:
-        yield f"damaged: {snapshot_name(outline.mark)}, which is in force, is missing"
+    if outline.mark.index > 0 and not is_intact.get(name := snapshot_name(outline.mark)):
+        problem = "not intact" if name in names else "missing"
+        yield f"damaged: {name}, which is in force, is {problem}"
         return
     yield f"server {owner.node!r} of cluster {owner.cluster!r}: {_outline(outline)}"
     if recovery.dropped:
@@ -121,15 +123,18 @@ def _outline(outline: Outline) -> str:
     )
 
 
-def _describe_snapshot(name: str, source: Source) -> str:
+def _describe_snapshot(name: str, source: Source) -> Generator[str, None, bool]:
+    """Yield a line about a snapshot, and return whether it is intact."""
     try:
         check_snapshot_format(name, source)
         found = check_snapshot(source)
     except ValueError as error:
-        return f"{name}: damaged: {error}"
+        yield f"{name}: damaged: {error}"
+        return False
     finally:
         source.close()
-    return f"{name}: {found.size} bytes, voters {', '.join(found.mark.members.voters)}"
+    yield f"{name}: {found.size} bytes, voters {', '.join(found.mark.members.voters)}"
+    return True
 
 
 def look(directory: Path, *, each_record: bool = False) -> list[str]:

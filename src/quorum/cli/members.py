@@ -42,14 +42,14 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        trio.run(_request, options)
+        sys.stdout.write(trio.run(_request, options))
     except (QuorumError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
     return 0
 
 
-async def _request(options: Namespace) -> None:
+async def _request(options: Namespace) -> str:
     tls = Tls(*options.tls) if options.tls else None
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
         match options.action:
@@ -61,13 +61,11 @@ async def _request(options: Namespace) -> None:
                 await client.replace_member(options.old, options.name, options.address)
             case "upgrade":
                 await client.upgrade(int(options.version))
-                sys.stdout.write(f"Done. The cluster uses version {options.version}.\n")
-                return
+                return f"Done. The cluster uses version {options.version}.\n"
             case "transfer":
                 await client.transfer_leadership(options.name)
-        if options.action != "list":
-            sys.stdout.write("Done. The members are now:\n")
-        sys.stdout.write(_table(await client.status()))
+        table = _table(await client.status())
+    return table if options.action == "list" else f"Done. The members are now:\n{table}"
 
 
 def _table(status: Status) -> str:

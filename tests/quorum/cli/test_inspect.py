@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -93,6 +94,18 @@ def test_damaged_openings_and_snapshots_are_described(
     assert "00000000000000000001: damaged: it has 60 bytes" in printed
 
 
+@pytest.mark.parametrize(("index", "status"), [(2, 1), (3, 0)])
+def test_a_damaged_snapshot_decides_the_status_if_it_is_in_force(
+    directory: Path, index: int, status: int
+) -> None:
+    """The status says whether a server could start, which ignores other snapshots."""
+    data = bytearray((directory / f"snapshot-{2:020}-{1:020}").read_bytes())
+    data[-1] ^= 1
+    (directory / f"snapshot-{index:020}-{1:020}").write_bytes(data)
+
+    assert main(["inspect", str(directory)]) == status
+
+
 def test_a_missing_snapshot_is_described(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -132,6 +145,19 @@ def test_an_unreadable_directory_is_reported(
     """A directory that cannot be read gives a sentence, not a traceback."""
     assert main(["inspect", str(tmp_path / "nowhere")]) == 2
     assert "cannot be read" in capsys.readouterr().out
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows reports a closed pipe differently")
+def test_a_reader_that_has_exited_causes_no_traceback(directory: Path) -> None:
+    """As in `quorum inspect DIRECTORY | head`."""
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as output:
+        command = [sys.executable, "-m", "quorum", "inspect", str(directory)]
+        done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, check=False)
+
+    assert (done.returncode, done.stderr) == (1, b"")
 
 
 @pytest.mark.long
