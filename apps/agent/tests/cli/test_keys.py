@@ -184,7 +184,7 @@ async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["SIGTERM", "SIGQUIT"])
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGQUIT", "SIGUSR1"])
 async def test_a_signal_ends_the_program_and_frees_the_lock(
     agent: Agent, tmp_path: Path, name: str
 ) -> None:
@@ -206,6 +206,27 @@ async def test_a_signal_ends_the_program_and_frees_the_lock(
         if process.returncode is None:
             process.kill()
             await process.wait()
+
+
+@pytest.mark.long
+async def test_the_holder_of_a_lock_cannot_be_suspended(agent: Agent) -> None:
+    """After Ctrl-Z nobody would renew the lock, while the program runs on."""
+    await agent.register(Service("any"))  # by then the node is in the catalog
+    line = [sys.executable, "-m", "catalog_agent", "lock", "--agent", agent.address, "--pass-stdin"]
+    line += ["jobs/1", "sh", "-c", "kill -TSTP $PPID; read line"]
+    process = await trio.lowlevel.open_process(
+        line, stdin=subprocess.PIPE, stderr=subprocess.PIPE, process_group=0
+    )
+    try:
+        with trio.fail_after(LIMIT_SECONDS):
+            assert b"cannot be suspended" in await process.stderr.receive_some()
+            await process.stdin.send_all(b"end\n")
+            assert 0 == await process.wait()
+    finally:
+        process.kill()
+        await process.wait()
+        await process.stdin.aclose()
+        await process.stderr.aclose()
 
 
 @pytest.mark.long
@@ -267,6 +288,7 @@ async def test_services_are_registered_drained_and_removed(
 
     path = tmp_path / "web.toml"
     path.write_text('[[service]]\nname = "api"\nport = 1\n')
+    assert 2 == (await run("services", "register", "--file", path, "--ttl", "5"))[0]
     assert 0 == (await run("services", "register", "--file", path))[0]
     assert 1 == len((await agent.lookup("api")).instances)
     path.write_text('nam = "api"\n')
@@ -277,6 +299,7 @@ async def test_services_are_registered_drained_and_removed(
 async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) -> None:
     """The command lists what is in maintenance, with the reason."""
     await agent.register(Service("web"))
+    assert 2 == (await run("maint", "--reason", "new disk"))[0]
     assert 0 == (await run("maint", "--enable", "--reason", "new disk"))[0]
     assert () == (await agent.lookup("web")).instances
     listed = json.loads((await run("maint", "--json"))[1])

@@ -12,6 +12,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -36,9 +37,10 @@ from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group
 
 END_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
-SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS) + (
-    (signal.SIGQUIT,) if hasattr(signal, "SIGQUIT") else ()
+SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS) + tuple(
+    one for one in signal.Signals if one.name in ("SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGTSTP")
 )
+"""The signals that would end or suspend this command, and leave the program without its lock."""
 FIRST_SECONDS: Final = 2.0
 """The shortest timeout: enough to create a session and make one attempt."""
 SWITCHES: Final = ("--pass-stdin", "--json", "--help", "-h")
@@ -63,7 +65,9 @@ async def lock(
     grows with each holder, so the protected resource can refuse an earlier holder.
 
     The lock is released when the program exits. If the lock is lost, or at SIGINT, SIGTERM,
-    SIGQUIT or SIGHUP, the program and its children get SIGTERM, and SIGKILL five seconds later.
+    SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2, the program and its children get SIGTERM, and SIGKILL five
+    seconds later. Ctrl-Z is refused.
+
     The exit status is the program's (128 + N after signal N), or 5: the lock was not free in time,
     6: the lock was lost, 126: the program cannot be started, 127: it was not found.
 
@@ -116,6 +120,9 @@ async def _until_signal(work: Callable[[], Awaitable[int | None]]) -> int | None
 
     async def handle_signals(everything: trio.CancelScope) -> None:
         async for number in signals:
+            if signal.Signals(number).name == "SIGTSTP":
+                sys.stderr.write("catalog: lock cannot be suspended, since it renews the lock\n")
+                continue
             status.append(128 + number)
             everything.cancel()
 

@@ -67,8 +67,9 @@ async def register(
 
     """
     at_most_one(ttl=ttl, http=http, tcp=tcp)
-    if bool(name) == bool(file):
-        raise Failure("give a name, or --file with the whole definition", USAGE)
+    has_flags = any((id, address, port, tag, meta, ttl, http, tcp, replication != "raft"))
+    if bool(name) == bool(file) or (file and has_flags):
+        raise Failure("give a name and flags, or only --file with the whole definition", USAGE)
     try:
         if file is not None:
             described = load_services(file)
@@ -130,6 +131,8 @@ async def maint(
 
     """
     at_most_one(enable=enable, disable=disable)
+    if reason and not enable and not disable:
+        raise Failure("--reason needs --enable; nothing was changed", USAGE)
     async with via.connect(filtered=True) as client:
         if not enable and not disable:
             await _list_maintenance(client, via)
