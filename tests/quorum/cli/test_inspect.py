@@ -153,7 +153,7 @@ def test_a_reader_that_has_exited_causes_no_traceback(directory: Path) -> None:
     """As in `quorum inspect DIRECTORY | head`."""
     reader, writer = os.pipe()
     os.close(reader)
-    with open(writer, "wb") as output:
+    with os.fdopen(writer, "wb") as output:
         command = [sys.executable, "-m", "quorum", "inspect", str(directory)]
         done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, check=False)
 
