@@ -37,8 +37,10 @@ from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group
 
 END_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
-SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS) + tuple(
-    one for one in signal.Signals if one.name in ("SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGTSTP")
+SIGNALS: Final = (
+    *STOP_SIGNALS,
+    *RELOAD_SIGNALS,
+    *(one for one in signal.Signals if one.name in ("SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGTSTP")),
 )
 """The signals that would end or suspend this command, and leave the program without its lock."""
 FIRST_SECONDS: Final = 2.0
