@@ -218,7 +218,7 @@ def pushes_not_authorized(patch: pytest.MonkeyPatch) -> None:
     """A server pushes changes without checking the present permissions of their subscriber."""
     patch.setattr(
         "catalog.features.acl.authorizer.Authorizer._push",
-        lambda _, __, push, found: push(found),
+        lambda _, caller, push, found: push(caller.visible(found)),
     )
 
 
@@ -243,10 +243,10 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     """The agent never compares its registrations with the catalog."""
 
-    async def sabotaged(_: AntiEntropy) -> None:
+    async def sabotaged(_: AntiEntropy, _now: float) -> None:
         await trio.sleep_forever()
 
-    patch.setattr(AntiEntropy, "run", sabotaged)
+    patch.setattr(AntiEntropy, "_run_round", sabotaged)
 
 
 @broken(RegistryRuns("Gossip|Lost"))

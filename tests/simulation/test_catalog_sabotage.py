@@ -1,8 +1,4 @@
-"""The registry's simulator must detect each deliberately broken rule.
-
-`python -m tests.sabotage.registry` runs the whole table. Here are the rows that one or two seeds
-show, one at least for each kind of promise.
-"""
+"""The registry's simulator must detect each deliberately broken rule."""
 
 from __future__ import annotations
 
@@ -10,21 +6,9 @@ import pytest
 
 from tests.sabotage.registry import ROWS
 
-QUICK = (
-    "answered_without_news",
-    "change_left_out",
-    "datacenter_not_looked_at",
-    "deregistered_left_there",
-    "subscribed_locally",
-    "lock_taken_from_its_holder",
-    "machine_looks_at_its_clock",
-    "pools_share_a_label",
-    "session_expires_early",
-)
-
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", QUICK)
+@pytest.mark.parametrize("name", ROWS)
 def test_the_simulator_notices(name: str) -> None:
     """A broken rule violates an invariant that depends on it."""
     assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
