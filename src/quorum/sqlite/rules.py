@@ -53,6 +53,13 @@ _ADDED_COLLATIONS: Final = """
 """
 """Selects each table with an index that is sorted by a collation of the application, and that."""
 
+_KEYED: Final = """
+    SELECT lower(t.name) FROM sqlite_schema t, pragma_table_info(t.name) c
+    WHERE t.type = 'table' AND t.rootpage AND c.pk
+    GROUP BY 1 HAVING group_concat(upper(c.type)) = 'INTEGER'
+"""
+"""Selects the tables with an `INTEGER PRIMARY KEY`, whose row IDs a rebuild copies."""
+
 _OPERATORS: Final = frozenset({"like", "glob", "regexp"})
 """Functions that can be called without parentheses."""
 
@@ -135,6 +142,11 @@ def has_autoincrement(sql: str) -> bool:
     return re.search(r"(?i)\bautoincrement\b", without_texts(sql)) is not None
 
 
+def mentions(sql: str, name: str) -> bool:
+    """Return whether a definition has this name, as a word."""
+    return re.search(rf"(?i)(?<!\w){re.escape(name)}(?!\w)", without_texts(sql)) is not None
+
+
 def without_texts(sql: str) -> str:
     """Return SQL without its strings and comments. Quoted names remain."""
     return re.sub(r"""(?s)("[^"]*")|'[^']*'|--[^\n]*|/\*.*?\*/""", lambda it: it[1] or " ", sql)
@@ -163,7 +175,7 @@ class Dependents:
         self._run = run
         self._names = self._present_names()
         self._forgettable, self._dangling = set(run(_FORGETTABLE)), set(run(_DANGLING))
-        self._broken = dict(self._broken_virtual_tables())
+        self._broken, self._keyed = dict(self._broken_virtual_tables()), set(run(_KEYED))
         has_counters = run("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")
         self._counters = run("SELECT name, seq FROM sqlite_sequence") if has_counters else []
 
@@ -178,7 +190,7 @@ class Dependents:
                     if not run("SELECT 1 FROM sqlite_sequence WHERE name = ?", name):
                         run("INSERT INTO sqlite_sequence VALUES (?, ?)", name, counter)
 
-    def problem(self, removed: set[str]) -> str:
+    def problem(self, removed: set[str], *, may_rebuild: bool) -> str:
         """Return what the migration has lost, apart from what it has removed by name."""
         names = self._present_names()
         for kind, name, table in sorted(self._forgettable):
@@ -201,16 +213,18 @@ class Dependents:
                     f"the virtual table {name} could not be read any more ({error}): drop it, "
                     f"create it again under its final name, and fill it"
                 )
-        return self._renumbering(removed & names)
+        return self._renumbering(removed & names) if may_rebuild else ""
 
     def _renumbering(self, changed: set[str]) -> str:
         """Return the reason why a full-text index would find wrong rows in one of these tables."""
         virtual = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND NOT rootpage"
-        key = "SELECT upper(type) FROM pragma_table_info(?) WHERE pk"
+        view = "SELECT sql FROM sqlite_schema WHERE type = 'view' AND lower(name) = ?"
+        renumbered = changed - {name for (name,) in self._keyed.intersection(self._run(_KEYED))}
         for name, sql in sorted(self._run(virtual)):
             found, index = _CONTENT.search(sql), quoted(name)
             table = found[2].strip().lower() if found else ""
-            if found and table in changed and self._run(key, table) != [("INTEGER",)]:
+            shown = (mentions(text, it) for (text,) in self._run(view, table) for it in renumbered)
+            if found and (table in renumbered or any(shown)):
                 rank, one = (", rank", ", 1") if found[1] == "5" else ("", "")
                 check = f"INSERT INTO {index} ({index}{rank}) VALUES ('integrity-check'{one})"  # noqa: S608
                 try:

@@ -61,7 +61,9 @@ class _CopyingCompiler(SQLiteCompiler):
         # Without a cast, SQLite still converts a text that looks like a number, as `=` does.
         is_at_risk = f"{sql} = {old} AND typeof({old}) = 'text'" if is_text else f"{sql} != {old}"
         differs = f"CAST({sql} AS BLOB) != CAST({old} AS BLOB)"
-        query = f"SELECT {old}, {sql} FROM {source} WHERE {is_at_risk} AND {differs} LIMIT 1"  # noqa: S608
+        is_rounded = f"typeof({old}) = 'real' AND CAST({sql} AS REAL) != {old}"  # to 15 digits
+        changes = f"{is_at_risk} AND {differs} OR {is_rounded}"
+        query = f"SELECT {old}, {sql} FROM {source} WHERE {changes} LIMIT 1"  # noqa: S608
         self.checks += ((old, query),)
         return old if is_text else sql
 

@@ -13,6 +13,7 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Any, Final
 from weakref import WeakSet
 
+from quorum.sqlite.rules import mentions
 from quorumkit.caching import per_type
 from quorumkit.extras import from_extra
 
@@ -24,6 +25,7 @@ with from_extra("sqlalchemy"):
 _WRITE: Final = re.compile(r'(?:INSERT INTO|UPDATE|DELETE FROM) (?:"([^"]*)"|(\w+))')
 _RANDOM: Final = re.compile(r"(?i)\brandom(blob)?\s*\(")
 _DEFINITIONS: Final = "SELECT type, sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE"
+_TRIGGERS: Final = "SELECT sql FROM sqlite_schema WHERE type = 'trigger'"
 
 
 class _OrderedSession(Session):
@@ -54,15 +56,22 @@ class _OrderedSession(Session):
         """If models form a cycle, such as a tree, the ORM takes the tables from a set."""
         if not _has_cycle({inspect(it).mapper for it in (*self.new, *self.dirty, *self.deleted)}):
             return super().flush(*args, **kw)
-        tables: set[str] = set()
+        active: set[str] = set()
+        involved: set[str] = set()
 
         def check(connection: Connection, _cursor: object, sql: str, *_args: object) -> None:
-            tables.update(_table_with_side_effects(connection, sql))
-            if len(tables) > 1:
+            if not (found := _WRITE.match(sql)):
+                return
+            table = found[1] or found[2]
+            if _has_side_effects(connection, table, sql):
+                active.add(table)
+            if table in active or _is_used_by_trigger(connection, table):
+                involved.add(table)
+            if active and len(involved) > 1:
                 raise sqlite3.NotSupportedError(
                     "this flush has a model that refers to itself, so each server would write its "
-                    "tables in another order, and several of them have triggers or use random(): "
-                    "call `session.flush()` between the changes of those tables"
+                    "tables in another order, and several of them use random(), have triggers or "
+                    "are used by one: call `session.flush()` between the changes of those tables"
                 )
 
         connection = self.connection()
@@ -120,14 +129,14 @@ def _has_cycle(mappers: Iterable[Any]) -> bool:
     return False
 
 
-def _table_with_side_effects(connection: Connection, sql: str) -> list[str]:
-    """Return the table that a statement writes, if that has a trigger or draws random numbers."""
-    if found := _WRITE.match(sql):
-        table = found[1] or found[2]
-        rows = connection.exec_driver_sql(_DEFINITIONS, (table,)).all()
-        if any(kind == "trigger" or _RANDOM.search(f"{sql} {text}") for kind, text in rows):
-            return [table]
-    return []
+def _has_side_effects(connection: Connection, table: str, sql: str) -> bool:
+    """Return whether a statement that writes this table runs a trigger or draws random numbers."""
+    rows = connection.exec_driver_sql(_DEFINITIONS, (table,)).all()
+    return any(kind == "trigger" or _RANDOM.search(f"{sql} {text}") for kind, text in rows)
+
+
+def _is_used_by_trigger(connection: Connection, table: str) -> bool:
+    return any(mentions(sql, table) for (sql,) in connection.exec_driver_sql(_TRIGGERS).all())
 
 
 @per_type

@@ -129,6 +129,8 @@ class Writer(Connection):
         """The tables and views that the statement under way drops."""
         self._removed: set[str] = set()
         """The tables, indexes and triggers that a migration has dropped or altered by name."""
+        self._may_rebuild = False
+        """True if a migration has created or dropped a table."""
         self._has_analyzed = False
         self._configured: set[str] = set()
         """The tables that a command has written, and that may hold a full-text index's options."""
@@ -212,7 +214,7 @@ class Writer(Connection):
         """Run a migration in the open transaction, which must be rolled back if this raises."""
         dependents = Dependents(self.run)
         self._begin(seed, time, steps_max, alone=True)
-        self._in_migration, self._removed = True, set()
+        self._in_migration, self._removed, self._may_rebuild = True, set(), False
         try:
             yield
         finally:
@@ -220,7 +222,7 @@ class Writer(Connection):
             problem = self.end_command(keep=True)
             self.reset_pragmas()
             sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
-        if problem := problem or dependents.problem(self._removed):
+        if problem := problem or dependents.problem(self._removed, may_rebuild=self._may_rebuild):
             raise sqlite3.NotSupportedError(problem)
         dependents.keep_counters(self._removed)
         if self.run("SELECT 1 FROM temp.sqlite_schema"):
@@ -421,6 +423,7 @@ class Writer(Connection):
             self._configured.add(table)
         if action in _REMOVES and self._in_migration and not self._dropped:
             self._removed.add(table)
+        self._may_rebuild |= action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_DROP_TABLE)
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
             self._changes_tables = True
             self._rowid_query = (-1, "")  # after a rollback the same version may come again

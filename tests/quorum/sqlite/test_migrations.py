@@ -303,20 +303,39 @@ def test_a_database_does_not_open_with_a_release_that_lacks_a_command(tmp_path):
     older.close()
 
 
-@pytest.mark.parametrize("module", ["fts4", "fts5"])
-def test_a_rebuild_must_not_renumber_the_content_of_a_full_text_index(module):
+@pytest.mark.parametrize(
+    ("module", "new_key", "content"),
+    [
+        ("fts4", "", "codes"),
+        ("fts5", "", "codes"),
+        ("fts5", "id INTEGER PRIMARY KEY,", "codes"),
+        ("fts5", "", "shown"),
+    ],
+)
+def test_a_rebuild_must_not_renumber_the_content_of_a_full_text_index(module, new_key, content):
     """The table has no `INTEGER PRIMARY KEY`, and a gap in its row IDs."""
-    script = """CREATE TABLE new (code TEXT); INSERT INTO new SELECT code FROM codes;
-        DROP TABLE codes; ALTER TABLE new RENAME TO codes;"""
-    index = f"CREATE VIRTUAL TABLE f USING {module}(code, content='codes')"
+    script = f"""CREATE TABLE new ({new_key} code TEXT); INSERT INTO new (code) SELECT * FROM codes;
+        DROP TABLE codes; PRAGMA legacy_alter_table = ON; ALTER TABLE new RENAME TO codes;"""
+    view = "CREATE VIEW shown AS SELECT rowid, code FROM codes"
+    index = f"CREATE VIRTUAL TABLE f USING {module}(code, content='{content}')"
     fill = "INSERT INTO f (f) VALUES ('rebuild')"
     forgetful, careful = start(kind=release(script)), start(kind=release(script + fill))
     for machine in (forgetful, careful):
         rows = "INSERT INTO codes (rowid, code) VALUES (2, 'a'), (3, 'b')"
-        apply(machine, 1, run(rows, index, fill))
+        apply(machine, 1, run(rows, view, index, fill))
     with pytest.raises(sqlite3.NotSupportedError, match="index f would find wrong rows"):
         forgetful.rehearsal(2)()
     careful.rehearsal(2)()
     switch_version(careful, 1, 2, 2)
     for machine in (forgetful, careful):
         assert [["a"]] == select(machine, "SELECT code FROM f WHERE f MATCH 'a'")
+
+
+def test_a_column_can_be_added_under_a_full_text_index_that_leaves_out_rows():
+    """That renumbers nothing, and the command `rebuild` would add those rows."""
+    machine = start(kind=release("ALTER TABLE codes ADD note"))
+    index = "CREATE VIRTUAL TABLE f USING fts5(code, content='codes')"
+    apply(machine, 1, run("INSERT INTO codes VALUES ('hidden')", index))
+    machine.rehearsal(2)()
+    switch_version(machine, 1, 2, 2)
+    assert [["hidden", None]] == select(machine, "SELECT * FROM codes")

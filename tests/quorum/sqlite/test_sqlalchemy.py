@@ -377,19 +377,27 @@ def test_a_new_type_that_would_change_a_value_is_refused(kind, old):
     assert [[old]] == select(machine, "SELECT name FROM items")
 
 
-def converted(old: str, kind):
+@pytest.mark.parametrize(("old", "is_refused"), [("19.99", False), ("1700000000.123456", True)])
+def test_a_float_becomes_a_text_only_if_that_has_all_its_digits(old, is_refused):
+    """SQLite writes 15 of them."""
+    machine, _ = converted(old, sa.Float, sa.Text)
+    assert [[float(old) if is_refused else old]] == select(machine, "SELECT name FROM items")
+
+
+def converted(old: str, *kinds):
     """Return a machine in which Alembic has changed the type of a name, and the result of that."""
 
     class Converting(Shop):
         @command
-        def convert(self) -> None:
+        def convert(self, step: int) -> None:
             with open_connection(self.db) as connection:
                 operations = Operations(MigrationContext.configure(connection))
                 with operations.batch_alter_table("items") as batch:
-                    batch.alter_column("name", type_=kind)
+                    batch.alter_column("name", type_=kinds[step])
 
     machine = start(kind=Converting)
-    return machine, apply(machine, 1, run(ADD(old)), encode(Converting.convert))[1]
+    steps = (encode(Converting.convert, step) for step in range(len(kinds)))
+    return machine, apply(machine, 1, run(ADD(old)), *steps)[-1]
 
 
 def test_the_writes_of_a_raw_cursor_are_committed():

@@ -175,6 +175,7 @@ def test_a_flush_between_a_tree_and_another_table_keeps_servers_equal():
 
 
 AUDIT = "CREATE TRIGGER {0}_log AFTER INSERT ON {0} BEGIN INSERT INTO codes VALUES (NULL); END"
+COUNTING = "CREATE TRIGGER g AFTER INSERT ON nodes BEGIN SELECT count(*) FROM boxes; END"
 PLAIN = "ALTER TABLE {} DROP COLUMN token"
 
 
@@ -183,6 +184,8 @@ PLAIN = "ALTER TABLE {} DROP COLUMN token"
     [
         ([], True),
         ([PLAIN.format("boxes")], False),
+        ([PLAIN.format("boxes"), AUDIT.format("nodes")], False),
+        ([PLAIN.format("boxes"), COUNTING], True),
         ([each.format(table) for each in (PLAIN, AUDIT) for table in ("boxes", "nodes")], True),
     ],
 )
