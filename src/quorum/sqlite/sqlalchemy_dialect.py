@@ -11,16 +11,28 @@ import re
 import sqlite3
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
+from decimal import Decimal
 from typing import Any, Final
 
-from quorum.sqlite.rules import has_autoincrement, without_comments, without_texts
+from quorum.sqlite.rules import has_autoincrement, quoted, without_comments, without_texts
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
-    from sqlalchemy import CheckConstraint, Connection, MetaData, String, Table, event
+    from sqlalchemy import (
+        CheckConstraint,
+        Column,
+        Connection,
+        Insert,
+        MetaData,
+        String,
+        Table,
+        event,
+    )
     from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDDLCompiler, SQLiteDialect
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
     from sqlalchemy.schema import CreateIndex, CreateTable
+    from sqlalchemy.sql import visitors
     from sqlalchemy.types import BLOB, NullType
 
 _COLLATED: Final = re.compile(r"""(?is)\s*(?:"([^"]*)"|\W?(\w+)).*\bcollate\W+(\w+)""")
@@ -38,34 +50,59 @@ _CLAUSES: Final = re.compile(rf"""(?i)('[^']*')|"({_KEYWORDS})"|"[^"]*"|\b({_KEY
 _REBUILT: Final = "_alembic_tmp_"
 """Alembic's prefix for the table that replaces another. It cuts the name to 50 characters."""
 
-_CAST_OF_TEXT: Final = re.compile(r"CAST\(.* AS (?:DATE|TIME|DATETIME|TIMESTAMP|JSON|UUID)\)")
-"""Matches a cast to a type whose values are texts, but which SQLite takes for a number."""
+_TEXT_TYPES: Final = frozenset({"DATE", "TIME", "DATETIME", "TIMESTAMP", "JSON", "UUID"})
+"""The types whose values are texts, but which SQLite takes for numbers."""
 
 
 class _CopyingCompiler(SQLiteCompiler):
     """Keeps the values of a column whose type Alembic changes. A cast cuts a date to its year."""
 
-    checks: tuple[tuple[str, str], ...] = ()
-    """Each column with a new type, and a query for a value of it that would not survive."""
+    def visit_cast(self, cast: Any, **kw: Any) -> Any:
+        """In the statement that fills a rebuilt table, make no cast to a type of texts."""
+        if _fills_rebuilt_table(self.statement) and cast.type.compile(self.dialect) in _TEXT_TYPES:
+            return self.process(cast.clause, **kw)
+        return super().visit_cast(cast, **kw)
 
-    def visit_cast(self, cast: Any, **kw: Any) -> str:
-        """In the statement that fills a rebuilt table, check each cast, and make none of a text."""
-        sql: str = super().visit_cast(cast, **kw)
-        statement: Any = self.statement
-        table = getattr(statement, "table", None)
-        if not (isinstance(table, Table) and table.name.startswith(_REBUILT)):
-            return sql
-        old = self.process(cast.clause, **kw)
-        source = self.preparer.format_table(statement.select.get_final_froms()[0])
-        is_text = _CAST_OF_TEXT.fullmatch(sql)
-        # Without a cast, SQLite still converts a text that looks like a number, as `=` does.
-        is_at_risk = f"{sql} = {old} AND typeof({old}) = 'text'" if is_text else f"{sql} != {old}"
-        differs = f"CAST({sql} AS BLOB) != CAST({old} AS BLOB)"
-        is_rounded = f"typeof({old}) = 'real' AND CAST({sql} AS REAL) != {old}"  # to 15 digits
-        changes = f"{is_at_risk} AND {differs} OR {is_rounded}"
-        query = f"SELECT {old}, {sql} FROM {source} WHERE {changes} LIMIT 1"  # noqa: S608
-        self.checks += ((old, query),)
-        return old if is_text else sql
+
+def _fills_rebuilt_table(statement: Any) -> bool:
+    is_copy = isinstance(statement, Insert) and statement.select is not None
+    return is_copy and statement.table.name.startswith(_REBUILT)
+
+
+def _check_copy(cursor: Any, insert: Any) -> None:
+    """Refuse a rebuild in which a column with a new type has lost a value."""
+    types = "SELECT name, upper(type) FROM pragma_table_info(?)"
+    (source,), target = insert.select.get_final_froms(), insert.table
+    old_types, new_types = (dict(cursor.execute(types, (it.name,))) for it in (source, target))
+    for old in (it for it in visitors.iterate(insert.select) if isinstance(it, Column)):
+        new = target.columns[old.key]
+        if old_types[old.name] == (kind := new_types[new.name]):
+            continue
+        meaning = _as_text if kind in _TEXT_TYPES else _as_number
+        kept = set(map(meaning, _values(cursor, new)))
+        for value in _values(cursor, old):
+            if meaning(value) not in kept:
+                raise sqlite3.NotSupportedError(
+                    f"the type {kind} would change the value {value!r:.80} of {old}: convert "
+                    f"such values with UPDATE first, or choose another type"
+                )
+
+
+def _values(cursor: Any, column: Any) -> Iterator[object]:
+    name, table = quoted(column.name), quoted(column.table.name)
+    return (row[0] for row in cursor.execute(f"SELECT {name} FROM {table} WHERE {name} NOTNULL"))  # noqa: S608
+
+
+def _as_text(value: object) -> str:
+    return value.decode(errors="surrogateescape") if isinstance(value, bytes) else str(value)
+
+
+def _as_number(value: object) -> Decimal | str:
+    """Return the exact number that a value shows, or else its text."""
+    with suppress(ArithmeticError):
+        if (number := Decimal(_as_text(value))).is_finite():
+            return number
+    return _as_text(value)
 
 
 class _SortingCompiler(SQLiteDDLCompiler):
@@ -102,14 +139,10 @@ class Dialect(SQLiteDialect_pysqlite):
         """Create no functions, which only `prepare_connection` may do."""
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        """Refuse to fill a rebuilt table if a value would change."""
-        for column, query in getattr(context and context.compiled, "checks", ()):
-            for old, new in cursor.execute(query).fetchall():
-                raise sqlite3.NotSupportedError(
-                    f"the new type of {column} would turn {old!r:.80} into {new!r:.80}: convert "
-                    f"such values with UPDATE first, or choose another type"
-                )
+        """Check the values with which Alembic fills a rebuilt table."""
         cursor.execute(statement, parameters)
+        if context and context.compiled and _fills_rebuilt_table(context.compiled.statement):
+            _check_copy(cursor, context.compiled.statement)
 
     def get_table_options(self, connection: Any, table_name: str, *args: Any, **kw: Any) -> Any:
         """Add `AUTOINCREMENT`."""

@@ -368,12 +368,21 @@ def test_a_new_type_turns_no_date_or_document_into_a_number(kind, old, new):
 
 @pytest.mark.parametrize(
     ("kind", "old"),
-    [(sa.Integer, "7.5"), (sa.Float, "7 kg"), (sa.Boolean, "true"), (sa.UUID, "1234" * 8)],
+    [
+        (sa.Integer, "7.5"),
+        (sa.Integer, "9" * 20),
+        (sa.Float, "7 kg"),
+        (sa.Boolean, "true"),
+        (sa.UUID, "1234" * 8),
+        (sa.UUID, "0" * 32),
+        (sa.Numeric, "1234567890.12345678"),
+        (sa.JSON, "12345678901234567890"),
+    ],
 )
 def test_a_new_type_that_would_change_a_value_is_refused(kind, old):
     """The error names the column and the value."""
     machine, result = converted(old, kind)
-    assert f"items.name would turn '{old}' into" in result.reason
+    assert f"would change the value '{old}' of items.name" in result.reason
     assert [[old]] == select(machine, "SELECT name FROM items")
 
 
@@ -384,7 +393,15 @@ def test_a_float_becomes_a_text_only_if_that_has_all_its_digits(old, is_refused)
     assert [[float(old) if is_refused else old]] == select(machine, "SELECT name FROM items")
 
 
-def converted(old: str, *kinds):
+@pytest.mark.parametrize(("old", "is_refused"), [("7", False), ("7.5", True)])
+def test_the_values_of_a_column_are_also_checked_if_it_gets_a_new_name(old, is_refused):
+    """The check must compare the old column with its successor."""
+    _, result = converted(old, sa.Integer, new_column_name="a number")
+    assert is_refused == ("would change the value" in getattr(result, "reason", ""))
+    assert is_refused == hasattr(result, "reason")
+
+
+def converted(old: str, *kinds, **changes):
     """Return a machine in which Alembic has changed the type of a name, and the result of that."""
 
     class Converting(Shop):
@@ -393,7 +410,7 @@ def converted(old: str, *kinds):
             with open_connection(self.db) as connection:
                 operations = Operations(MigrationContext.configure(connection))
                 with operations.batch_alter_table("items") as batch:
-                    batch.alter_column("name", type_=kinds[step])
+                    batch.alter_column("name", type_=kinds[step], **changes)
 
     machine = start(kind=Converting)
     steps = (encode(Converting.convert, step) for step in range(len(kinds)))
