@@ -38,7 +38,10 @@ async def _export(options: Namespace) -> str:
 async def _pause(options: Namespace) -> str:
     tls = Tls(*options.tls) if options.tls else None
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
-        await client.do(import_module(_PACKAGE).Database.pause_writes, paused=options.paused)
+        try:
+            await client.do(import_module(_PACKAGE).Database.pause_writes, paused=options.paused)
+        except TypeError as error:
+            raise ValueError(f"the servers do not run a `{_PACKAGE}.Database`: {error}") from error
     return "Restart the servers with the new build." if options.paused else "Writes go on."
 
 

@@ -41,7 +41,7 @@ from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.recovery import finish_recovery
 from quorum.trio.upgrade import upgrade
-from quorumkit.addresses import parse_address
+from quorumkit.addresses import WILDCARDS, parse_address
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
@@ -166,7 +166,8 @@ class Server:
 
         It becomes a voter by itself once it has caught up. Start it with an empty data directory.
         `address` is where the others reach it (`host:port`). Raises `ValueError` if it is a member
-        already, and the errors of `change_members`.
+        already, or the address is a wildcard or another member's; and the errors of
+        `change_members`.
         """
         return await self._exchange_members(None, name, address)
 
@@ -207,6 +208,8 @@ class Server:
             )
         if new is None and members.voters == (old,):
             raise ValueError(f"nothing was changed: {old} is the only voter")
+        if address is not None:
+            _check_new_address(members, old, address)
         wanted = _exchanged(members, old, new, address)
         return await self.change_members(wanted, expected=statistics.members_index)
 
@@ -385,6 +388,22 @@ def _after_stop(statistics: Statistics) -> Statistics:
         other_releases=(),
         oldest_voter=None,
     )
+
+
+def _check_new_address(members: Members, old: NodeId | None, address: str) -> None:
+    """Raise `ValueError` for a wildcard, or for the address of a member that is not replaced."""
+    if address.rpartition(":")[0].strip("[]") in WILDCARDS:
+        raise ValueError(
+            f"nothing was changed: the other servers cannot dial {address}; give the address at "
+            f"which they reach the new one"
+        )
+    replaced = (old, dict(members.replacing).get(old or ""))
+    for name, known in members.addresses:
+        if known == address and name not in replaced:
+            raise ValueError(
+                f"nothing was changed: {address} is the address of {name}; give the new server an "
+                f"address of its own, or let it replace {name}"
+            )
 
 
 def _exchanged(

@@ -199,6 +199,27 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
         assert (await client.status()).members.learners == ("d",)
 
 
+async def test_a_new_member_needs_an_address_of_its_own(servers):
+    """It would stay a learner for ever. Only the successor of a member may take its address."""
+    servers.founders = ("a",)
+    await servers.start("a")
+    async with quorum.connect(servers.at["a"]) as client:
+        for address in (servers.at["a"], "0.0.0.0:7000", "[::]:7000"):
+            with pytest.raises(ValueError, match="nothing was changed"):
+                await client.add_member("d", address)
+        await client.add_member("d", servers.at["d"])
+        await client.replace_member("d", "b", servers.at["d"])
+        assert (await client.status()).members.learners == ("b",)
+
+
+async def test_pausing_sqlite_at_servers_of_another_class_is_an_error(servers, capsys):
+    """The command says so without a traceback."""
+    servers.founders = ("a",)
+    await servers.start("a")
+    assert 1 == await trio.to_thread.run_sync(main, ["sqlite", "pause", servers.at["a"]])
+    assert "the servers do not run a `quorum.sqlite.Database`" in capsys.readouterr().err
+
+
 @pytest.mark.usefixtures("one_old_server")
 async def test_mistakes_of_a_client_stop_no_server(servers):
     """In the log an unknown command or argument would stop all of them."""
