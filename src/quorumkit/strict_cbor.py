@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import email.mime.text  # noqa: F401 - cbor2's compiled code needs it, which bundlers cannot see
 from typing import Any, Final, NoReturn
 
 

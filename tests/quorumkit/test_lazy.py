@@ -127,3 +127,13 @@ def test_raft_and_gossip_load_only_their_four_libraries():
 
     packages = {name.partition(".")[0] for name in ours - libraries} - sys.stdlib_module_names
     assert {"quorum", "quorumkit", "rumor"} == packages
+
+
+def test_a_bundler_can_see_the_module_that_cbor2_needs():
+    """Its compiled code imports one by name; without it, a bundled server stops at a command."""
+    program = (
+        "import sys, cbor2, decimal, fractions, ipaddress, uuid, quorum.machine.result_codec\n"
+        "first = set(sys.modules); cbor2.dumps(decimal.Decimal(1))\n"
+        "assert first == set(sys.modules), sys.modules.keys() - first"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -359,7 +359,7 @@ def _failure(call: Call, error: Exception) -> Failure:
     try:
         return Failure(call.id, *fault_of(error))
     except LookupError:
-        log.exception("a request of kind %s failed", call.method)
+        log.exception("a request of kind %s failed", call.method, exc_info=error)
         return Failure(call.id, "failed", f"the agent failed to answer: {error!r:.200}")
 
 

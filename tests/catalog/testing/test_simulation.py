@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import logging
+from contextlib import suppress
 from itertools import count
 
 import pytest
 import trio
 from attrs import frozen
 
-from catalog import Command, Feature, Query, Store, Table, Unavailable
+from catalog import CatalogError, Command, Feature, Query, Store, Table, Unavailable
 from catalog.testing import SimulationFailed, open_cluster, simulate
 
 
@@ -78,6 +80,38 @@ def test_a_faulty_command_fails_the_run(command, text):
     """The error says what happened, and how to repeat it."""
     with pytest.raises(SimulationFailed, match=f"(?s)seed 4: .*{text}.*SIMULATE_SEED=4"):
         simulate(COUNTER, workload=lambda node: node.do(command), seeds=[4], seconds=1)
+
+
+@pytest.mark.parametrize("how", ["disabled", "level", "disable"])
+def test_a_faulty_command_is_found_while_logging_is_off(monkeypatch, caplog, how):
+    """The workload ignores the error, so only the node's log has it."""
+    log = logging.getLogger("catalog")
+    caplog.set_level(logging.CRITICAL if how == "level" else logging.NOTSET, "catalog")
+    monkeypatch.setattr(log, "disabled", how == "disabled")
+    logging.disable(logging.CRITICAL if how == "disable" else logging.NOTSET)
+
+    async def work(node):
+        with suppress(CatalogError):
+            await node.do(Divide(0))
+
+    try:
+        with pytest.raises(SimulationFailed, match=r"the command Divide .* ZeroDivisionError"):
+            simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=0)
+        assert not log.isEnabledFor(logging.ERROR)
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+def test_a_faulty_query_fails_the_run_with_its_own_error(monkeypatch):
+    """The client only learns that the server has failed to answer."""
+    monkeypatch.setattr(GetTotal, "run", lambda _self, _db: 1 / 0)
+
+    async def work(node):
+        if not node.config.server:
+            await node.read(GetTotal())
+
+    with pytest.raises(SimulationFailed, match="GetTotal failed: ZeroDivisionError"):
+        simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=1)
 
 
 def test_the_outcome_is_checked():

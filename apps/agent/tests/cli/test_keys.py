@@ -11,12 +11,12 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import pytest
 import trio
 
-from catalog import Agent, AgentConfig, Service
+from catalog import Agent, AgentConfig, Client, Service, Unavailable
 from catalog_agent.cli import main
 from catalog_agent.features.events import FireEvent
 from catalog_agent.registry import open_agent
@@ -307,6 +307,29 @@ async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) 
     assert 0 == (await run("maint", "--disable"))[0]
     assert (0, "nothing is in maintenance\n", "") == await run("maint")
     assert 1 == len((await agent.lookup("web")).instances)
+
+
+@pytest.mark.parametrize("kind", ["services", "event"])
+async def test_a_watch_outlasts_an_absent_agent(
+    run: Run, agent: Agent, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """Each request that waits fails, and the change happens meanwhile."""
+    ask, token = Client.ask, trio.lowlevel.current_trio_token()
+
+    async def change() -> None:
+        await agent.register(Service("web"))
+        await agent.ask(FireEvent("deploy"))
+
+    async def absent(self: Client, request: Any) -> Any:
+        if getattr(request, "after", None) is None:
+            return await ask(self, request)
+        await trio.to_thread.run_sync(lambda: trio.from_thread.run(change, trio_token=token))
+        raise Unavailable("no agent was reached")
+
+    monkeypatch.setattr(Client, "ask", absent)
+    monkeypatch.setattr("catalog_agent.cli.watch.RETRY_SECONDS", 0.1)
+    status, _, errors = await run("watch", "--type", kind, "--changes", "1")
+    assert (0, "") == (status, errors)
 
 
 @pytest.mark.parametrize("kind", ["key", "prefix", "services", "event"])

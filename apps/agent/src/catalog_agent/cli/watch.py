@@ -27,6 +27,8 @@ from catalog_agent.features.events.requests import Events
 Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
 UNNAMED = ("services", "nodes", "checks")
 """The watch types that take no name."""
+RETRY_SECONDS = 1.0
+"""The pause of a watch between two attempts while nobody answers."""
 
 
 @frozen
@@ -138,7 +140,7 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Upd
     known = await client.ask(Events(name))
     seen = {one.id for one in known.events}
     while True:
-        known = await client.ask(Events(name, after=known.index))
+        known = await _ask_until_answered(client, Events(name, after=known.index))
         for one in known.events:
             if one.id not in seen:
                 text = f"{one.name}  {one.payload.decode(errors='replace')}"
@@ -151,13 +153,23 @@ async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update
     reads: dict[str, Query[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
     read, shown, first = reads[kind], None, True
     while True:
-        reply = await client.ask(read)
+        reply = await (client.ask(read) if first else _ask_until_answered(client, read))
         if first or reply.value != shown:
             lines = () if first else (_now(f"{kind} have changed"),)
             value = {"kind": kind, "index": reply.index, kind: _plain(kind, reply.value)}
             yield Update(value, lines, *_table(kind, reply.value), first=first)
         shown, first = reply.value, False
         read = evolve(read, after=reply.index)
+
+
+async def _ask_until_answered(client: catalog.Catalog, read: Events | Query[Any]) -> Any:
+    """Ask for the next change; while the agent or the servers are away, wait for their return."""
+    while True:
+        try:
+            return await client.ask(read)
+        except catalog.Unavailable:
+            read = evolve(read, after=None)  # after a restart, the index may begin anew
+            await trio.sleep(RETRY_SECONDS)
 
 
 def _plain(kind: str, value: Any) -> Any:
