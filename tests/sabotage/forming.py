@@ -85,6 +85,18 @@ def log_of_any_cluster(patch):
     patch.setattr("quorum.net.tcp.TcpLinks._check_cluster", lambda *_: None)
 
 
+@broken(Named(IDENTITY + "test_an_agent_that_has_used_a_recovered_cluster_knows_its_id"))
+def recovery_known_only_by_gossip(patch):
+    """An agent uses the recovered cluster, and keeps the ID of its predecessor."""
+    patch.setattr(ClusterIdentity, "follow", lambda *_: None)
+
+
+@broken(Named(IDENTITY + "test_a_recovery_is_known_while_gossip_has_the_old_address"))
+def recovery_not_announced(patch):
+    """A recovered server at a new address waits until gossip accepts it."""
+    patch.setattr(bootstrap_task, "ANNOUNCED_MAX", 0)
+
+
 @broken(Named(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
 def any_agent_answers_for_a_server(patch):
     """The autopilot takes the readiness of whoever has a server's address."""

@@ -21,12 +21,14 @@ from catalog.cluster.bootstrap import BootstrapState, Pending, advance
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import AddServer, Peers
+from catalog.cluster.requests import Info
 from catalog.config import SERVERS_MAX
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
 from catalog.rpc.connections import Connections
 from catalog.rpc.network import Network
-from quorumkit.addresses import format_address, parse_address
+from quorumkit.addresses import Address, format_address, parse_address
+from quorumkit.cluster_ids import succeeds
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -42,6 +44,10 @@ LOOK_SECONDS, LOOK_SECONDS_MAX = 0.05, 2.0
 """Pause between two requests for the Raft configuration, and the limit for an answer."""
 CALL_SECONDS, CALL_SECONDS_MAX = 0.25, 1.0
 """Pause between two calls to a sole founder that is gone, and the limit for its answer."""
+ANNOUNCE_SECONDS: Final = 1.0
+"""Pause between two announcements of a recovery, and the limit for an answer."""
+ANNOUNCED_MAX: Final = 16
+"""The number of agents that are told of a recovery at the same time."""
 LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
 FOUNDER_WARNING: Final = (
@@ -195,6 +201,33 @@ def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
         if one.metadata.expect == 1 and name != state.name
     ]
     return dict([*known, *saved][:SERVERS_MAX])
+
+
+async def announce_recovery(agents: KnownAgents, connections: Connections) -> None:
+    """Keep calling the agents that publish the ID from before a recovery; the handshake tells them.
+
+    Gossip ignores a recovered server at a new address until the old address counts as failed.
+    Meanwhile old servers could return, and give their data to the new ones.
+    """
+
+    async def call(address: Address) -> None:
+        with trio.move_on_after(ANNOUNCE_SECONDS), suppress(CatalogError):
+            await connections.call(address, Info(), timeout=ANNOUNCE_SECONDS)
+
+    while True:
+        behind = [
+            one
+            for one in agents.known.values()
+            if one.alive and succeeds(agents.identity.id, one.metadata.cluster_id)
+        ]
+        if not behind:
+            await agents.wait_change()
+            continue
+        behind.sort(key=lambda one: one.metadata.agreed)  # old servers do not publish the new ID
+        async with trio.open_nursery() as nursery:
+            for one in behind[:ANNOUNCED_MAX]:
+                nursery.start_soon(call, one.address)
+        await trio.sleep(ANNOUNCE_SECONDS)
 
 
 async def wait_removed(name: str, agents: KnownAgents, connections: Connections) -> None:

@@ -29,6 +29,7 @@ import rumor
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.bootstrap_task import (
     BootstrapTask,
+    announce_recovery,
     call_founders,
     follow_servers,
     publish,
@@ -49,7 +50,7 @@ from catalog.rpc.forward import LocalServer, ServerRoute
 from catalog.rpc.network import Network
 from catalog.rpc.request import answers
 from quorumkit.addresses import format_address
-from quorumkit.cluster_ids import succeeds
+from quorumkit.cluster_ids import split_id, succeeds
 from quorumkit.nursery import background_tasks
 
 if TYPE_CHECKING:
@@ -146,6 +147,8 @@ class Membership:
             if ours != home.state.cluster_id:
                 await home.remember(cluster_id=ours)
                 await publish(self.gossip, self.agents, home.state)
+            if split_id(ours)[1]:
+                nursery.start_soon(announce_recovery, self.agents, self.network.connections)
             while identity.id == ours:
                 await self.agents.wait_change()
         text = (

@@ -265,8 +265,9 @@ class Connection:
             self._cluster_id = frame.cluster_id
             self._identity.learn(frame.cluster_id)
             return
-        if self._cluster_id:  # one of the two may have moved on since the request was sent
-            self._identity.check(self._cluster_id)
+        if self._cluster_id and self._cluster_id != self._identity.id:
+            self._identity.check(self._cluster_id)  # either may have moved on since the request
+            self._identity.follow(self._cluster_id)  # gossip may not have told of a recovery yet
         if not isinstance(frame, (Result, Partial, Failure)):
             raise ProtocolError(f"the agent sent a {type(frame).__name__} instead of an answer")
         pending = self._pending.get(frame.id)  # absent: the caller gave up

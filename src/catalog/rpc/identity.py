@@ -51,6 +51,11 @@ class ClusterIdentity:
         if self.accepts(theirs):
             self.replace(theirs)
 
+    def follow(self, theirs: str) -> None:
+        """Take this ID only if it is that of a successor: it may come from a stranger."""
+        if self.id and succeeds(theirs, self.id):
+            self.replace(theirs)
+
     def replace(self, cluster_id: str) -> None:
         """Take this ID in any case."""
         if cluster_id != self.id:

@@ -134,6 +134,8 @@ class Serving:
             keep_alive(stream)
             with trio.fail_after(GREETING_SECONDS_MAX):
                 channel, secure, caller = await self._greet(stream)
+            if caller.name:
+                self._identity.follow(caller.cluster_id)
             greeting = Greeting(channel, self._hello, self._identity)
             greeting.send()
             async with trio.open_nursery() as nursery:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from math import inf
 from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 
 import catalog
 import rumor
@@ -143,6 +145,32 @@ async def test_an_agent_that_has_used_a_cluster_knows_its_id(agents):
         assert "" == connections.identity.id
         await connections.call(address, Peers(), timeout=40)
         assert server.node.agents.identity.id == connections.identity.id
+
+
+async def test_an_agent_that_has_used_a_recovered_cluster_knows_its_id(agents):
+    """Gossip may still show the server as it was before the recovery."""
+    server = await agents.start("s1", **SOLE)
+    await server.put("key", b"value")
+    identity = server.node.agents.identity
+    async with open_connections(cluster="", name="c") as connections:
+        connections.identity.learn(identity.id)
+        identity.id += "-5"
+        await connections.call(parse_address(server.address), Info(), timeout=40)
+        assert identity.id == connections.identity.id
+
+
+@pytest.mark.parametrize("name", ["s2", ""])
+async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
+    """A client must not be able to stop a server."""
+    server = await agents.start("s1", **SOLE)
+    await server.put("key", b"value")
+    identity = server.node.agents.identity
+    recovered = f"{identity.id}-5"
+    async with open_connections(cluster="", name=name) as connections:
+        connections.identity.learn(recovered)
+        with suppress(Unavailable):
+            await connections.check(parse_address(server.address))
+    assert bool(name) == (recovered == identity.id)
 
 
 async def test_an_agent_at_the_address_of_a_dead_server_does_not_forward_to_itself(agents):
@@ -302,6 +330,26 @@ async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eve
         assert b"after" == (await server.get("key")).value
     agent = await agents.start("c1", join=[old[0].address])
     assert ["s3"] == list(agent.node.agents.servers)
+
+
+@pytest.mark.long
+async def test_a_recovery_is_known_while_gossip_has_the_old_address(agents, eventually):
+    """The client agent never notices that the server at that address has failed."""
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    await first.put("key", b"value")
+    patient = evolve(rumor.Config.lan(), probe_interval=3600.0)
+    agent = await agents.start("c", join=[first.address], gossip=patient)
+    await agents.crash("s1")
+    line = ["recover", str(agents.directory / "s1/raft"), "--members", "s1", "--yes"]
+    assert 0 == await trio.to_thread.run_sync(main, line)
+    survivor = await agents.start_server("s1", join=[agent.address], gossip=patient)
+    await survivor.put("key", b"after")
+
+    async def is_published() -> bool:
+        return bool(agent.node.agents.me.metadata.cluster_id == survivor.node.agents.identity.id)
+
+    await eventually(is_published)
+    assert parse_address(first.address) == agent.node.agents.known["s1"].address
 
 
 @pytest.mark.long
