@@ -218,6 +218,7 @@ class Autopilot:
         """Return the health of all servers, as the leader sees it; see `Health` for stale ones."""
         if request.consistency is not Consistency.STALE:
             check_leader(self._server)
+        measured = {*self._members.voters}  # one promoted meanwhile has answered as a learner
         problems = await self._measure()
         statistics = self._server.statistics()
         members = statistics.members
@@ -227,10 +228,11 @@ class Autopilot:
             if name in members.everyone or self._is_alive(name)  # else it was removed
         )
         healthy = {one.name for one in servers if one.healthy}
+        voting = healthy & measured & {*members.voters}
         wanted = min(max(self._config().voters_min, len(members.everyone)), SERVERS_MAX)
         return HealthReport(
             healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
-            failure_tolerance=len(healthy & {*members.voters}) - len(members.voters) // 2 - 1,
+            failure_tolerance=len(voting) - len(members.voters) // 2 - 1,
             tolerance_expected=1 if wanted == 2 else (wanted - 1) // 2,
             servers=servers,
             conflicting=self._agents.conflicting,
