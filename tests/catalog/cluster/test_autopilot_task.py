@@ -6,11 +6,14 @@ import pytest
 import trio
 
 from catalog import Agent, NoLeader
+from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.operator import Health, Peers, RemovePeer, TransferLeadership
 from catalog.cluster.requests import ForceLeave
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.services.queries import Nodes
 from catalog.rpc.request import Consistency
+from catalog.testing import open_cluster
+from quorum import Members
 
 PATIENCE = 40.0
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
@@ -187,3 +190,14 @@ async def test_a_failed_server_is_made_to_leave(agents, eventually):
         )
 
     await eventually(is_gone)
+
+
+async def test_a_server_that_answered_as_a_learner_adds_no_tolerance(autojump_clock, monkeypatch):
+    """It was promoted during the measurement, and may not know yet that it can vote."""
+    async with open_cluster(clients=0) as cluster:
+        await trio.sleep(30)
+        leader = await cluster.leader()
+        assert 1 == (await leader.ask(Health())).failure_tolerance
+        before = Members(voters=("s1", "s2"), learners=("s3",))
+        monkeypatch.setattr(Autopilot, "_members", before)
+        assert 0 == (await leader.ask(Health())).failure_tolerance
