@@ -31,6 +31,9 @@ _INDEX_SUFFIXES: Final = (
 )
 _RTREE: Final = re.compile(r"(?i)using(rtree|geopoly)")
 
+_STORED_COLUMNS: Final = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden IN (0, 3)"
+"""Leaves out the virtual columns, whose expressions may fail for some rows."""
+
 
 def content(reader: Reader, opened: AbstractContextManager[Any]) -> Iterator[bytes]:
     """Yield the definitions, and the sum of each table's hashed rows; then close `opened`."""
@@ -56,7 +59,8 @@ def _plain(sql: str | None) -> str:
 
 
 def _table(reader: Reader, name: str) -> Iterator[bytes]:
-    total, cursor = 0, reader.execute(f"SELECT * FROM {quoted(name)}")  # noqa: S608 - quoted
+    columns = ", ".join(quoted(column) for (column,) in reader.run(_STORED_COLUMNS, name))
+    total, cursor = 0, reader.execute(f"SELECT {columns} FROM {quoted(name)}")  # noqa: S608
     while rows := cursor.fetchmany(CHUNK_ROWS):
         hashes = (blake2b(cbor2.dumps(row), digest_size=16).digest() for row in rows)
         total += sum(map(int.from_bytes, hashes))

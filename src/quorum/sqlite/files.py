@@ -24,7 +24,7 @@ from typing import Final
 
 import trio
 
-from quorum.errors import Stopped
+from quorum.errors import MachineFailed, Stopped
 from quorum.sqlite.connection import QUERY_STEPS_MAX, Reader, quoted
 from quorum.sqlite.preparation import Prepare, call_prepare
 from quorum.sqlite.writer import Writer
@@ -78,6 +78,9 @@ class Files:
     def _path(self, number: int) -> Path:
         return self.directory / f"database-{number}.sqlite"
 
+    def _wal(self) -> Path:
+        return Path(f"{self._path(self._number)}-wal")
+
     def _connect(self) -> Writer:
         writer = Writer(self._path(self._number), self._prepare)
         with ExitStack() as on_error:
@@ -118,6 +121,12 @@ class Files:
         """Begin a transaction, unless one is open. Only now can foreign keys be switched."""
         if self.writer.in_transaction:
             return
+        if self.is_durable and not self._wal().exists():
+            raise MachineFailed(
+                f"another program has deleted {self._wal()}, so this server stops: restart it. A "
+                f"reader does that after this process has opened the database without `sqlite3`, "
+                f"as to copy it, which releases SQLite's locks"
+            )
         if foreign_keys != self._checks_foreign_keys:
             self.writer.run(f"PRAGMA foreign_keys = {foreign_keys:d}")
             self._checks_foreign_keys = foreign_keys
@@ -152,9 +161,11 @@ class Files:
 
     def _limit_wal(self) -> None:
         """Empty the write-ahead log if it is too long, and nothing uses it. Hold the lock."""
+        if self.writer.in_transaction:  # a large one must not hold reads back; `begin` looks again
+            return
         if self._awaited is None and self._wal_bytes() > self._wal_bytes_max:
             self._awaited = set(self._active)
-        if self._awaited is not None and not self._active and not self.writer.in_transaction:
+        if self._awaited is not None and not self._active:
             self._checkpoint("TRUNCATE")
             self._awaited = None
             self._wal_bytes_max = self._wal_bytes() + WAL_BYTES_MAX  # another program may read
@@ -162,7 +173,7 @@ class Files:
 
     def _wal_bytes(self) -> int:
         try:
-            return Path(f"{self._path(self._number)}-wal").stat().st_size
+            return self._wal().stat().st_size
         except FileNotFoundError:
             return 0
 

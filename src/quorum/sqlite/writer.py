@@ -404,6 +404,8 @@ class Writer(Connection):
         is_temporary = schema == "temp" and action not in _MAY_NAME_TEMP
         if action == sqlite3.SQLITE_ATTACH or (is_temporary and not self._in_migration):
             return "attached and temporary tables are not replicated: use ordinary ones"
+        if action == sqlite3.SQLITE_CREATE_VTABLE and (second or "").lower() in _RESERVED:
+            return f"the module {second} is reserved"
         if name in _RESERVED and action != sqlite3.SQLITE_ANALYZE:
             return f"the name {name} is reserved"
         return self._note_change(action, name)

@@ -6,6 +6,7 @@ import os
 import sqlite3
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
@@ -21,6 +22,7 @@ from quorum import (
     Members,
     StorageError,
     command,
+    encode,
     migration,
 )
 from quorum.backup import restore
@@ -117,6 +119,35 @@ def test_one_long_read_holds_no_other_read_back(monkeypatch, tmp_path):
     machine.close()
 
 
+def test_one_large_command_holds_no_read_back(monkeypatch, tmp_path):
+    """It fills the write-ahead log while it runs, as `CREATE INDEX` or a migration does."""
+    monkeypatch.setattr(files, "WAL_BYTES_MAX", 100_000)
+    seen = []
+
+    class Large(Shop):
+        @command
+        def fill(self) -> None:
+            self.db.execute(FILL(5000))
+            seen.append(pool.submit(names, machine).result(30))
+
+    with ThreadPoolExecutor() as pool, closing(start(tmp_path, Large)) as machine:
+        apply(machine, 1, encode(Large.fill))
+        assert ([[]], 5000) == (seen, len(names(machine)))
+        assert 0 == next(tmp_path.glob("*-wal")).stat().st_size
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="an open file cannot be deleted there")
+def test_a_server_stops_if_its_write_ahead_log_was_deleted(tmp_path):
+    """Its commits would go to a file without a name, and a crash would lose them."""
+    with closing(start(tmp_path)) as machine:
+        apply(machine, 1, run(ADD("pear")))
+        next(tmp_path.glob("*-wal")).unlink()
+        with pytest.raises(MachineFailed, match="has deleted"):
+            apply(machine, 2, run(ADD("plum")))
+    with closing(start(tmp_path)) as machine:
+        assert ["pear"] == names(machine)
+
+
 def test_a_copy_has_no_free_pages_and_no_deleted_rows():
     """It is as small as the rows that are left."""
     machine = start()
@@ -164,6 +195,22 @@ async def test_a_full_text_index_does_not_end_the_comparison(autojump_clock):
     with pytest.raises(MachineFailed):
         async with open_cluster(Careless) as cluster:
             await cluster.replicas["n1"].do(Careless.stamp)
+
+
+def test_the_digest_computes_no_virtual_column():
+    """One row for which its expression fails would end the comparison of all tables."""
+    machine = start()
+    add = "ALTER TABLE items ADD size AS (json_extract(name, '$.size'))"
+    assert [b"\x80"] == apply(machine, 1, run(ADD("no JSON"), add))
+    before = machine.state_digest()
+    apply(machine, 2, run(ADD("{}")))
+    assert before != machine.state_digest()
+
+
+def test_a_command_cannot_read_the_layout_of_the_file_under_another_name():
+    """The layout differs by server."""
+    (result,) = apply(start(), 1, run("CREATE VIRTUAL TABLE pages USING dbstat"))
+    assert "dbstat is reserved" in result.reason or "no such module" in result.reason
 
 
 def test_the_digest_ignores_the_order_of_rows_and_the_tables_of_litestream():
