@@ -9,7 +9,8 @@ import trio
 from attrs import define, field
 
 from quorum.core.effects import Send
-from quorum.core.messages import NodeId
+from quorum.core.messages import Identity, NodeId, ServerId
+from quorum.errors import ProtocolError
 from quorum.net.connection import Connection
 from quorum.net.framing import frame
 from quorum.net.wire import encode
@@ -32,6 +33,8 @@ class Peer:
     address: Address | None = None
     connections: list[Connection] = field(factory=list)
     """Open connections, the newest last. There are two when both servers dialled at once."""
+    server_id: ServerId = ""
+    """The data directory at the other end of the connection that was opened last."""
     dialling: bool = False
     """True while a task connects to this peer, or uses the connection that it made."""
     checks: int = 0
@@ -60,8 +63,21 @@ class Peer:
             self._waiting_bytes -= len(self.waiting.popleft())
         return False
 
-    def opened(self, connection: Connection) -> None:
+    def check_caller(self, caller: Identity) -> None:
+        """Raise `ProtocolError` for a new server with this name, which would cut off the old one.
+
+        A true successor is accepted once the connections of its predecessor have ended. One that
+        belongs to the cluster is always accepted, so that a new server cannot lock it out.
+        """
+        if self.connections and not caller.cluster_id and caller.server_id != self.server_id:
+            raise ProtocolError(
+                f"a server {self.name} with another data directory is still connected: give each "
+                f"server a unique name, or stop one of the two"
+            )
+
+    def opened(self, connection: Connection, server_id: ServerId) -> None:
         """Use a new connection, first for the frames that wait."""
+        self.server_id = server_id
         self.connections.append(connection)
         if self.waiting:
             connection.send(tuple(self.waiting))

@@ -327,6 +327,7 @@ class TcpLinks:
                 await self._receive_snapshot(stream, reader, hello)
             else:
                 peer = self._peers.setdefault(hello.sender, Peer(hello.sender))
+                peer.check_caller(hello.identity)
                 await self._exchange_messages(stream, reader, peer, hello.identity)
         except trio.TooSlowError:
             self._log_closed(caller, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
@@ -407,7 +408,7 @@ class TcpLinks:
         sender = Sender(name, identity, self._hello)
         if self._own.frames:
             connection.send(self._own.frames)
-        peer.opened(connection)
+        peer.opened(connection, identity.server_id)
         try:
             with connection.scope:
                 while bodies := await connection.receive():

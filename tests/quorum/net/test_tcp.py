@@ -175,6 +175,31 @@ async def test_a_caller_with_our_own_name_is_refused(nursery, caplog):
     assert [] == mailbox.events
 
 
+async def test_a_second_server_with_a_name_does_not_cut_off_the_first(nursery, caplog):
+    """Its settings were copied. It is accepted once the first has gone, but cannot lock it out."""
+    bob, mailbox = await open_links(nursery, "bob")
+
+    async def call_as_ann(*identity):
+        stream = await call(bob)
+        await greet(stream, Hello("test", "ann", identity=Identity(*identity)), limit=LIMIT)
+        await stream.send_all(frame(encode(TimeoutNow(1))))
+        return stream
+
+    async with await call_as_ann("first") as first:
+        await wait_until(lambda: mailbox.events)
+        async with await call_as_ann("second"):
+            await wait_until(lambda: "still connected" in caplog.text or mailbox.events[1:])
+            assert 1 == len(mailbox.events)
+            bob.send([Send("ann", TimeoutNow(2))])
+            while encode(TimeoutNow(2)) not in (data := await first.receive_some()):
+                assert data
+    await wait_until(lambda: "ann" not in bob._peers)
+    async with await call_as_ann("second"):
+        await wait_until(lambda: len(mailbox.events) == 2)
+        async with await call_as_ann("first", "founded"):
+            await wait_until(lambda: len(mailbox.events) == 3)
+
+
 async def test_open_server_reports_a_port_in_use(nursery, machine):
     """The error is not wrapped in an exception group."""
     bob, _ = await open_links(nursery, "bob")
