@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -139,6 +140,22 @@ def test_a_node_is_added_over_tls(start, tmp_path):
     ctl._store.call(lambda client: client.add_member("c", address), 30)
 
     assert new.get_cluster().leader.name == "a"
+
+
+@pytest.mark.long
+def test_a_witness_survives_the_signal_that_reloads_patroni(tmp_path):
+    """Operators send it to all machines, and systemd does not restart a process that it ends."""
+    path, members = tmp_path / "witness.yml", f"{{w: '127.0.0.1:{free_ports(1)[0]}'}}"
+    path.write_text(f"scope: s\nname: w\nquorum: {{directory: raft, members: {members}}}")
+    line = [sys.executable, "-m", "quorum_patroni", "witness", str(path)]
+    with subprocess.Popen(line, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as witness:
+        try:
+            assert any("is leader" in text for text in witness.stderr)
+            witness.send_signal(signal.SIGHUP)
+            assert any("reloads nothing" in text for text in witness.stderr)
+        finally:
+            witness.terminate()
+    assert witness.returncode == 0
 
 
 def test_a_missing_driver_is_named():

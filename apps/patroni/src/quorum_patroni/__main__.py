@@ -16,7 +16,7 @@ from quorum import ConfigError, QuorumError, open_replica
 from quorum.batteries import Leases
 from quorum.settings import Settings
 from quorum_patroni.settings import server_settings
-from quorumkit.system import STOP_SIGNALS
+from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
 
 MODULE = '''"""Written by `python -m quorum_patroni install`. Delete this file to uninstall."""
 
@@ -92,9 +92,11 @@ def _validate(path: Path) -> None:
 
 
 async def _witness(settings: Settings) -> None:
-    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
+    """Run until a signal to stop. SIGHUP, which reloads Patroni on the other machines, is none."""
+    with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
         async with open_replica(settings.name, Leases[str](), **settings.parts()):
-            await anext(signals)
+            while await anext(signals) in RELOAD_SIGNALS:
+                sys.stderr.write("A witness reloads nothing: restart it to change its settings.\n")
 
 
 if __name__ == "__main__":
