@@ -70,6 +70,8 @@ def simulate(
 
     """
     require_valid(seconds=seconds, servers=servers)
+    if clients < 0:
+        raise ValueError(f"clients is {clients}, must not be negative")
     check_features(features)
 
     async def play(run: Run) -> None:

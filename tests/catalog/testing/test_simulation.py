@@ -114,6 +114,12 @@ def test_a_faulty_query_fails_the_run_with_its_own_error(monkeypatch):
         simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=1)
 
 
+def test_a_negative_number_of_clients_is_refused():
+    """None at all are allowed, because the servers run the workload too."""
+    with pytest.raises(ValueError, match="clients is -1"):
+        simulate(COUNTER, workload=lambda node: node.do(Increment()), clients=-1)
+
+
 def test_the_outcome_is_checked():
     """Its assertion fails the run."""
 
