@@ -78,11 +78,10 @@ class Files:
     def _path(self, number: int) -> Path:
         return self.directory / f"database-{number}.sqlite"
 
-    def _wal(self) -> Path:
-        return Path(f"{self._path(self._number)}-wal")
-
     def _connect(self) -> Writer:
-        writer = Writer(self._path(self._number), self._prepare)
+        path = self._path(self._number)
+        self._wal = Path(f"{path.resolve()}-wal")  # SQLite follows a symbolic link
+        writer = Writer(path, self._prepare)
         with ExitStack() as on_error:
             on_error.callback(writer.dispose)
             writer.run(f"PRAGMA synchronous = {'NORMAL' if self.is_durable else 'OFF'}")
@@ -121,9 +120,9 @@ class Files:
         """Begin a transaction, unless one is open. Only now can foreign keys be switched."""
         if self.writer.in_transaction:
             return
-        if self.is_durable and not self._wal().exists():
+        if self.is_durable and not self._wal.exists():
             raise MachineFailed(
-                f"another program has deleted {self._wal()}, so this server stops: restart it. A "
+                f"another program has deleted {self._wal}, so this server stops: restart it. A "
                 f"reader does that after this process has opened the database without `sqlite3`, "
                 f"as to copy it, which releases SQLite's locks"
             )
@@ -173,7 +172,7 @@ class Files:
 
     def _wal_bytes(self) -> int:
         try:
-            return self._wal().stat().st_size
+            return self._wal.stat().st_size
         except FileNotFoundError:
             return 0
 

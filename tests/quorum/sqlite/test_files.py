@@ -148,6 +148,20 @@ def test_a_server_stops_if_its_write_ahead_log_was_deleted(tmp_path):
         assert ["pear"] == names(machine)
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="a symbolic link needs a privilege there")
+def test_a_database_behind_a_symbolic_link_does_not_stop_its_server(tmp_path):
+    """SQLite keeps the write-ahead log beside the link's target, so it only seems to be missing."""
+    directory, target = tmp_path / "state", tmp_path / "on-another-disk.sqlite"
+    directory.mkdir()
+    with closing(start(directory)) as machine:
+        apply(machine, 1, run(ADD("pear")))
+    (file,) = directory.glob("*.sqlite")
+    file.symlink_to(file.rename(target))
+    with closing(start(directory)) as machine:
+        apply(machine, 2, run(ADD("plum")))
+        assert ["pear", "plum"] == names(machine)
+
+
 def test_a_copy_has_no_free_pages_and_no_deleted_rows():
     """It is as small as the rows that are left."""
     machine = start()
