@@ -45,6 +45,9 @@ _EXTRA: Final = "__pydantic_extra__"
 GIVEN: Final = "*"
 """The key for the optional fields in `model_fields_set`, which `exclude_unset` depends on."""
 
+_LOADED: Final = "*loaded"
+"""Stands among those fields if SQLModel has loaded the object from a database."""
+
 _CHECKED_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
     **dict.fromkeys(("PastDate", "FutureDate"), date),
@@ -135,6 +138,7 @@ def model_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
 def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     """Return the conversions of a model. `hooks_of` is called at their first use."""
     required = {name for name, default in model_defaults(kind).items() if default is None}
+    is_table = kind.model_config.get("table")
 
     @cache
     def fields() -> dict[str, Hooks]:  # not before, because a model may refer to itself
@@ -142,7 +146,10 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
 
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
-        if (given := model.model_fields_set - required) and _writes_given.get():
+        given = model.model_fields_set - required
+        if is_table and _is_loaded(model):
+            given.add(_LOADED)
+        if given and _writes_given.get():
             plain[GIVEN] = sorted(given)
         return plain
 
@@ -153,15 +160,29 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
         values = {name: hooks[name].typed(each) for name, each in plain.items() if name != GIVEN}
         values |= values.pop(_EXTRA, {})
         given = required | (values.keys() & plain.get(GIVEN, ()))
-        if kind.model_config.get(
-            "table"
-        ):  # SQLModel validates nothing, and prepares it for the ORM
-            model = kind(**values)
-            model.model_fields_set.intersection_update(given)
-            return model
+        if is_table:
+            return _table_row(kind, values, given, is_loaded=_LOADED in plain.get(GIVEN, ()))
         return kind.model_construct(_fields_set=given, **values)
 
     return Hooks(to_plain, to_typed)
+
+
+def _is_loaded(row: Any) -> bool:
+    """Return whether an object of SQLModel is a row of a database, and has not changed since."""
+    state = sys.modules["sqlalchemy"].inspect(row)
+    return bool(state.has_identity and not state.modified and not state.was_deleted)
+
+
+def _table_row(kind: Any, values: dict[str, Any], given: set[str], *, is_loaded: bool) -> Any:
+    """Make an object of SQLModel, whose constructor validates nothing, and prepares it for the ORM.
+
+    Relationships are not sent. Those of a detached object raise; those of a new one would be empty.
+    """
+    row = kind(**values)
+    row.model_fields_set.intersection_update(given)
+    if is_loaded:
+        sys.modules["sqlalchemy.orm"].make_transient_to_detached(row)
+    return row
 
 
 def is_json_value(kind: Any) -> bool:
