@@ -122,7 +122,7 @@ class Raft:
         """Start as a follower (§5.2) from the recovered state.
 
         A new cluster starts with the same `recovered.mark.members` on each of its servers; a server
-        that is to be added later starts with none. `random` must differ between servers.
+        that is to be added later starts with none. `random` must differ between servers and starts.
         `machine_version` is the highest version of commands that the machine here understands. With
         `searching` a server with an empty log starts no election before the event `SearchEnded`.
         `applied` is the last entry of a machine that has kept its state on disk. It is 0, or an

@@ -364,9 +364,11 @@ class State:
         """Return a new ID for a request to the leader.
 
         IDs are not reused after a restart either, because a delayed reply must not match a newer
-        request.
+        request. The time is part of the first one, since a driver may use its seed again.
         """
-        self.context = self.context + 1 if self.context else self.random.getrandbits(62)
+        if not self.context:
+            self.context = (self.random.getrandbits(62) + int(self.now * 1e9)) % 2**62
+        self.context += 1
         return self.context
 
     def refuse(self, tag: Tag, reason: Refusal, detail: str = "") -> None:

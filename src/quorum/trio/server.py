@@ -522,7 +522,7 @@ async def open_server(
     `machine` must be in its initial state: snapshot and log bring it up to date, or, if it is
     `OnDisk`, its own files and the rest of the log. The storage is
     closed at the end. When the storage, the machine or the link fails, the block is cancelled and
-    the error raised. `random` spreads the election timeouts and must differ between servers; by
+    the error raised. `random` must differ between servers, and between starts of one; by
     default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
     `Indeterminate`.
 

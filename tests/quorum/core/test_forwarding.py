@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+from random import Random
+
 from quorum.config import Config
-from quorum.core.effects import Admit, Refusal, Refuse
-from quorum.core.events import MembersProposed, Proposed, TransferRequested
-from quorum.core.messages import Forward, ForwardReply, Members
+from quorum.core.effects import Admit, Refusal, Refuse, Send
+from quorum.core.events import MembersProposed, Proposed, Received, Recovered, TransferRequested
+from quorum.core.messages import (
+    AppendEntries,
+    Entries,
+    Forward,
+    ForwardReply,
+    Members,
+    SnapshotMark,
+)
+from quorum.core.raft import Raft
 
 FORWARDING = Config(forward=True)
 
@@ -44,6 +54,24 @@ def test_the_answer_comes_before_the_entries(make_group):
 
     to_a = [type(message) for _, to, message in group.mail if to == "a"]
     assert ForwardReply is to_a[0]
+
+
+def test_an_answer_from_before_a_restart_is_ignored_although_the_seed_is_the_same():
+    """Otherwise the new command would get the result of the old one, and never be applied."""
+
+    def start_and_propose(now):
+        recovered = Recovered(1, None, SnapshotMark(members=Members(voters=("a", "b", "c"))))
+        raft = Raft("a", recovered, FORWARDING, now=now, random=Random("a"))
+        raft.step([Received("b", AppendEntries(1, 0, 0, 0, 9, Entries(1)))], now=now)
+        (send,) = raft.step([Proposed(101, (b"x",))], now=now)
+        assert isinstance(send, Send)
+        assert isinstance(send.message, Forward)
+        return raft, send.message.context
+
+    _, old_context = start_and_propose(now=1.0)
+    again, _ = start_and_propose(now=1.1)
+
+    assert [] == again.step([Received("b", ForwardReply(1, old_context, 1))], now=1.1)
 
 
 def test_without_forwarding_the_refusal_names_the_leader(make_group):
