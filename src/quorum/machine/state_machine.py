@@ -235,6 +235,7 @@ def check_usable(machine: object) -> None:
     for interface in (StateMachine, CommandMachine, OnDisk):
         if isinstance(machine, interface):
             _check_methods(machine, interface)
+    _check_nothing_hidden(machine)
     if type(machine.version) is not int or not 1 <= machine.version <= VERSIONS_MAX:
         raise ConfigError(
             f"{kind}.version is {machine.version!r:.100}, must be at least 1 and at most "
@@ -280,6 +281,35 @@ def _check_methods(machine: object, interface: type) -> None:
                 f"{where} cannot be called as `{name}({', '.join(parameters)})`, which a server "
                 f"does: see quorum.{interface.__name__}, or give yours another name"
             )
+
+
+def _check_nothing_hidden(machine: StateMachine) -> None:
+    """Refuse a mixin or a wrapper whose `migrate`, for example, would lose to the default."""
+    kind = type(machine)
+    later_bases = kind.__mro__[kind.__mro__.index(StateMachine) + 1 :]
+    for name, default in vars(StateMachine).items():
+        if name.startswith("_") or inspect.getattr_static(machine, name) is not default:
+            continue
+        for base in later_bases:
+            if name in vars(base):
+                raise ConfigError(
+                    f"{base.__name__}.{name} would be ignored, because quorum.StateMachine has a "
+                    f"default for it: name {base.__name__} first among the base classes"
+                )
+        if _forwards(machine, name):
+            raise ConfigError(
+                f"{kind.__name__}.__getattr__ is never asked for `{name}`, because "
+                f"quorum.StateMachine has a default for it: define `{name}` in {kind.__name__}"
+            )
+
+
+def _forwards(machine: Any, name: str) -> bool:
+    """Return whether the machine has a `__getattr__` that would give something else for a name."""
+    try:
+        theirs, ours = type(machine).__getattr__(machine, name), getattr(machine, name)
+    except (AttributeError, LookupError):
+        return False
+    return bool(getattr(theirs, "__func__", theirs) != getattr(ours, "__func__", ours))
 
 
 def _accepts(method: Callable[..., object], arguments: Sequence[object]) -> bool:

@@ -150,6 +150,32 @@ class Unthreaded(Journal):
         return False
 
 
+class Migrating:
+    """A mixin with an optional method."""
+
+    def migrate(self, version):
+        """Convert the state."""
+
+
+class Mixed(Journal, Migrating):
+    """A machine whose mixin comes too late, so that the default of `migrate` wins."""
+
+
+class WellMixed(Migrating, Journal):
+    """A machine whose mixin comes first."""
+
+
+class Proxy(Journal):
+    """A wrapper whose `__getattr__` is never asked for what `StateMachine` has."""
+
+    def __init__(self, inner):
+        super().__init__()
+        self.inner = inner
+
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+
+
 class Forgetful:
     """A machine without the base class."""
 
@@ -177,6 +203,8 @@ class Forgetful:
         (TracedLate(), "TracedLate.snapshot is a generator"),
         (Moving(), r"Moving.migrate cannot be called as `migrate\(version\)`"),
         (Unthreaded(), "Unthreaded.in_thread is a method, must be an attribute"),
+        (Mixed(), "Migrating.migrate would be ignored.*name Migrating first"),
+        (Proxy(WellMixed()), "Proxy.__getattr__ is never asked for `migrate`"),
         (Large(), "Large.is_large is True, must be a method"),
         (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
         (Labelled(), "Labelled.version is '1.0', must be at least 1"),
@@ -191,6 +219,12 @@ async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
             "ann", wrap(machine), storage=MemoryStorage(), links=MemoryNetwork().link("ann")
         ):
             pass
+
+
+def test_a_mixin_and_a_wrapper_that_lose_nothing_are_accepted():
+    """Only a default that hides something else is refused."""
+    Sessions(WellMixed())
+    Sessions(Proxy(object()))
 
 
 def test_a_digest_that_is_set_on_the_object_counts():
