@@ -15,7 +15,8 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
-from quorum.sqlite.rules import has_autoincrement, quoted, without_comments, without_texts
+from quorum.sqlite.connection import quoted
+from quorum.sqlite.rules import has_autoincrement, without_comments, without_texts
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):

@@ -43,8 +43,8 @@ def _buffer_output() -> None:
 
     A full disk would cut an export short without an error. Each line is still written at once.
     """
-    out = sys.stdout
-    if out is sys.__stdout__ and isinstance(getattr(out, "buffer", None), FileIO):
+    out = sys.__stdout__
+    if out and out is sys.stdout and isinstance(out.buffer, FileIO):
         sys.stdout = open(  # noqa: SIM115 - it is used until the process ends
             out.fileno(), "w", buffering=1, encoding=out.encoding, errors=out.errors, closefd=False
         )
