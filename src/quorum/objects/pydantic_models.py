@@ -8,7 +8,7 @@ at the clock, or refuse in a later release what the log already contains.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import date, datetime, timedelta
@@ -47,6 +47,9 @@ GIVEN: Final = "*"
 
 _LOADED: Final = "*loaded"
 """Stands among those fields if SQLModel has loaded the object from a database."""
+
+_CHANGED: Final = "*changed "
+"""Stands there before the name of each column that has been changed since."""
 
 _CHECKED_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
@@ -147,8 +150,8 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
         given = model.model_fields_set - required
-        if is_table and _is_loaded(model):
-            given.add(_LOADED)
+        if is_table:
+            given |= _row_marks(model)
         if given and _writes_given.get():
             plain[GIVEN] = sorted(given)
         return plain
@@ -161,27 +164,38 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
         values |= values.pop(_EXTRA, {})
         given = required | (values.keys() & plain.get(GIVEN, ()))
         if is_table:
-            return _table_row(kind, values, given, is_loaded=_LOADED in plain.get(GIVEN, ()))
+            return _table_row(kind, values, given, plain.get(GIVEN, ()))
         return kind.model_construct(_fields_set=given, **values)
 
     return Hooks(to_plain, to_typed)
 
 
-def _is_loaded(row: Any) -> bool:
-    """Return whether an object of SQLModel is a row of a database, and has not changed since."""
+def _row_marks(row: Any) -> set[str]:
+    """Return `_LOADED` and the changed columns if an object of SQLModel is a row of a database.
+
+    One with another key counts as new. So does a `model_copy`, which has its original's state.
+    """
     state = sys.modules["sqlalchemy"].inspect(row)
-    return bool(state.has_identity and not state.modified and not state.was_deleted)
+    if state.object is not row or state.was_deleted or not state.has_identity:
+        return set()
+    if state.identity != tuple(state.mapper.primary_key_from_instance(row)):
+        return set()
+    columns = (state.attrs[column.key] for column in state.mapper.column_attrs)
+    return {_LOADED, *(_CHANGED + each.key for each in columns if each.history.has_changes())}
 
 
-def _table_row(kind: Any, values: dict[str, Any], given: set[str], *, is_loaded: bool) -> Any:
+def _table_row(kind: Any, values: dict[str, Any], given: set[str], marks: Collection[str]) -> Any:
     """Make an object of SQLModel, whose constructor validates nothing, and prepares it for the ORM.
 
     Relationships are not sent. Those of a detached object raise; those of a new one would be empty.
     """
-    row = kind(**values)
+    row, orm = kind(**values), sys.modules["sqlalchemy.orm"]
     row.model_fields_set.intersection_update(given)
-    if is_loaded:
-        sys.modules["sqlalchemy.orm"].make_transient_to_detached(row)
+    if _LOADED in marks:
+        orm.make_transient_to_detached(row)
+        for name in values:
+            if _CHANGED + name in marks:
+                orm.attributes.flag_modified(row, name)
     return row
 
 

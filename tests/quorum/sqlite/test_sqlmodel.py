@@ -41,6 +41,17 @@ class League(Database):
         with open_session(self.db, Session) as session:
             return session.merge(club)
 
+    @command
+    def add(self, club: Club) -> None:
+        """Insert a new club, or save the changes of a loaded one."""
+        with open_session(self.db, Session) as session:
+            session.add(club)
+
+    @command
+    def count_players(self, club: Club) -> int:
+        """Read a relationship outside a session."""
+        return len(club.players)
+
     def clubs(self) -> list[tuple[str, int]]:
         """Return the name of each club, and its number of players."""
         with open_session(self.db, Session) as session:
@@ -66,3 +77,25 @@ async def test_a_row_can_be_sent_back_and_keeps_its_children(autojump_clock, new
             club.name = new_name
         await league.do(League.save, club)
         assert [[(new_name or "Rangers", 1)]] * 3 == [it.clubs() for it in await cluster.settle()]
+
+
+async def test_a_changed_row_arrives_detached_and_with_its_changes(autojump_clock):
+    """As a new object it would seem to have no children, and `add` would insert it."""
+    async with open_cluster(League) as cluster:
+        league = cluster.replicas["n1"]
+        club = await league.do(League.save, Club(id=1, name="Rangers"))
+        club.name = "United"
+        with pytest.raises(DetachedInstanceError):
+            await league.do(League.count_players, club)
+        await league.do(League.add, club)
+        assert [[("United", 1)]] * 3 == [it.clubs() for it in await cluster.settle()]
+
+
+@pytest.mark.parametrize("deep", [False, True])
+async def test_a_copy_of_a_row_is_inserted(autojump_clock, deep):
+    """If it arrived detached, `add` would silently do nothing."""
+    async with open_cluster(League) as cluster:
+        league = cluster.replicas["n1"]
+        club = await league.do(League.save, Club(id=1, name="Rangers"))
+        await league.do(League.add, club.model_copy(update={"id": None, "name": "B"}, deep=deep))
+        assert [("Rangers", 1), ("B", 0)] == await league.read(League.clubs)
