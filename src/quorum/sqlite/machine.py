@@ -39,7 +39,8 @@ from quorum.sqlite.files import Files
 from quorum.sqlite.writer import Writer
 from quorumkit.versions import check_format
 
-SQLITE_VERSION_MIN: Final = (3, 37)
+SQLITE_VERSION_MIN: Final = (3, 37, 2)
+"""Earlier ones can keep changes after `ROLLBACK TO`, if temporary data is in memory."""
 
 FORMAT: Final = 2
 """The version of the layout of `quorum_state`. Every later one has it under `_Key.FORMAT`."""
@@ -92,7 +93,7 @@ class DatabaseMachine(StoredSessions):
 
     def __init__(self, state: Any, *, call_bytes_max: float = inf, **limits: int) -> None:
         if sqlite3.sqlite_version_info < SQLITE_VERSION_MIN:
-            raise ConfigError(f"SQLite is at {sqlite3.sqlite_version}, must be at least 3.37")
+            raise ConfigError(f"SQLite is at {sqlite3.sqlite_version}, must be at least 3.37.2")
         self._commands = Calls(state, call_bytes_max)
         super().__init__(self._commands, **limits)
         self._sql_schema, self._prepare = state.schema, state.prepare_connection

@@ -16,7 +16,7 @@ import pytest
 import trio
 
 import quorum.blocking
-from quorum import Config, MachineTooOld, Members, Unavailable
+from quorum import Config, ConfigError, MachineTooOld, Members, Unavailable
 from quorum.cli.app import main
 from quorum.sqlite import calls
 from tests.quorum.sqlite.shop import (
@@ -299,3 +299,14 @@ def test_a_running_cluster_moves_between_two_real_builds(tmp_path):
             assert old != at(name, source)
             assert [[each] for each in sorted(written)] == at(name, "SELECT id FROM items")
         assert [None] * 3 == [each.poll() for each in running.values()]
+
+
+def test_a_build_that_cannot_undo_a_command_is_refused(tmp_path, monkeypatch):
+    """With 3.37.0 a command that raised has kept some of its changes. 3.37.2 corrects that."""
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 37, 1))
+    settings = {"name": "ann", "directory": tmp_path, "members": "ann=127.0.0.1:0"}
+    with (
+        pytest.raises(ConfigError, match=r"must be at least 3\.37\.2"),
+        quorum.blocking.serve(Shop(), **settings),
+    ):
+        pass
