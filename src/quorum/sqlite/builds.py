@@ -28,7 +28,7 @@ from attrs import astuple, evolve, field, frozen
 from quorum.core.messages import Index, NodeId
 from quorum.sqlite.preparation import Prepare, call_prepare
 
-GUIDE: Final = 'see "A new build of SQLite" in the guide to quorum.sqlite'
+GUIDE: Final = 'see "A new build of SQLite" in docs/upgrades.md'
 
 
 @cache
