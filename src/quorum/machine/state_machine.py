@@ -193,33 +193,33 @@ class OnDisk(Protocol):
     `restore_chunks` if a snapshot does not fit into memory.
     """
 
+    @abstractmethod
     def open(self, directory: Path | None) -> Index:
         """Open the state in this folder, and return the index that it has; 0 if it is new.
 
         With None the storage has no directory, as in tests. The machine then begins empty, and is
         used like an ordinary one: in the event loop, with `snapshot` in place of `export`.
         """
-        ...
 
+    @abstractmethod
     def sync(self, index: Index) -> None:
         """Store this index, and make the whole state durable. An error stops the server.
 
         It also follows `migrate` and `after_recovery`. Commit their changes only here, together
         with the index, so that a crash does not repeat them.
         """
-        ...
 
+    @abstractmethod
     def export(self) -> Callable[[Path], None]:
         """Return a function that writes the present state to a new file, for `restore`.
 
         That function is called in another thread while `apply` continues, and must not see its
         changes. This happens only for a backup, or for a server that the log cannot catch up.
         """
-        ...
 
+    @abstractmethod
     def close(self) -> None:
         """Release the files. This is also called after `open` or any other method has failed."""
-        ...
 
 
 def check_usable(machine: object) -> None:
@@ -236,6 +236,7 @@ def check_usable(machine: object) -> None:
         if isinstance(machine, interface):
             _check_methods(machine, interface)
     _check_nothing_hidden(machine)
+    _check_wholly_on_disk(machine)
     if type(machine.version) is not int or not 1 <= machine.version <= VERSIONS_MAX:
         raise ConfigError(
             f"{kind}.version is {machine.version!r:.100}, must be at least 1 and at most "
@@ -281,6 +282,16 @@ def _check_methods(machine: object, interface: type) -> None:
                 f"{where} cannot be called as `{name}({', '.join(parameters)})`, which a server "
                 f"does: see quorum.{interface.__name__}, or give yours another name"
             )
+
+
+def _check_wholly_on_disk(machine: StateMachine) -> None:
+    """Refuse a machine that is nearly `OnDisk`: each restart would apply the log to it again."""
+    if hasattr(machine, "open") and hasattr(machine, "sync") and not isinstance(machine, OnDisk):
+        raise ConfigError(
+            f"{type(machine).__name__} has `open` and `sync`, which would never be called: define "
+            "all of `open`, `sync`, `export` and `close` in it (see quorum.OnDisk), or give yours "
+            "other names"
+        )
 
 
 def _check_nothing_hidden(machine: StateMachine) -> None:

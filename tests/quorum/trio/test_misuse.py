@@ -21,6 +21,7 @@ from quorum import (
     Members,
     MemoryNetwork,
     MemoryStorage,
+    OnDisk,
     Sessions,
     TcpLinks,
     command,
@@ -82,6 +83,13 @@ class NeverSynced(Journal):
 
     async def sync(self, index):
         """Wait."""
+
+
+class NeverClosed(Journal):
+    """A machine that would count as one in memory, and get its stored commands again."""
+
+    open = sync = Journal.restore
+    export = Journal.snapshot
 
 
 class Streaming(Journal):
@@ -195,6 +203,7 @@ class Forgetful:
         (Awaited, "the machine is the class Awaited: give an object"),
         (Awaited(), "Awaited.command is async, but a machine cannot wait"),
         (NeverSynced(), "NeverSynced.sync is async, but a machine cannot wait"),
+        (NeverClosed(), "NeverClosed has `open` and `sync`, which would never be called"),
         (Streaming(), "Streaming.snapshot is async, but a machine cannot wait"),
         (NeverRestored(), "NeverRestored.restore is a generator"),
         (Late(), "Late.snapshot is a generator, so it would begin only after further commands"),
@@ -225,6 +234,33 @@ def test_a_mixin_and_a_wrapper_that_lose_nothing_are_accepted():
     """Only a default that hides something else is refused."""
     Sessions(WellMixed())
     Sessions(Proxy(object()))
+
+
+def test_on_disk_as_a_base_class_gives_no_empty_sync():
+    """Otherwise the log would be compacted although the machine has stored nothing."""
+
+    class Unsynced(Journal, OnDisk):
+        open = Journal.restore
+        export = close = Journal.snapshot
+
+    with pytest.raises(TypeError, match=r"abstract method '?sync"):
+        Unsynced()
+
+
+async def test_a_machine_on_disk_must_return_its_index():
+    """The error names the method."""
+
+    class Silent(NeverClosed):
+        close = Journal.snapshot
+
+        def open(self, directory):
+            """Forget the result."""
+
+    with pytest.raises(ConfigError, match=r"Silent\.open returned None"):
+        async with open_server(
+            "ann", Silent(), storage=MemoryStorage(), links=MemoryNetwork().link("ann")
+        ):
+            pass
 
 
 def test_a_digest_that_is_set_on_the_object_counts():
