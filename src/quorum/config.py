@@ -101,6 +101,7 @@ class Config:
             yet. Above it, commands raise `Overloaded`, and a follower takes no further entries. It
             should exceed `snapshot_bytes`, which a restart applies again.
         command_bytes_max: size of one command, at most 64 MiB. A larger one raises `ValueError`.
+            An agent of `catalog` needs at least 2 MiB.
         snapshot_bytes: size of the applied entries after which a snapshot is taken at the latest.
             Usually one is taken sooner: when applying them again would make a restart slow.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little

@@ -32,6 +32,9 @@ from rumor.keyring import KEY_BYTES
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
 
+RAFT_COMMAND_BYTES_MIN = 2 * 1024 * 1024
+"""The least `raft.command_bytes_max`: agents make batches of up to 1 MiB, which must fit."""
+
 DEFAULT_CLUSTER = "default"
 """Unrelated clusters may have this name, so it does not prove that two agents belong together."""
 
@@ -234,6 +237,11 @@ class AgentConfig:
             raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
         if self.connections_per_host_max < 1:
             raise ConfigError("connections_per_host_max must be at least 1")
+        if self.raft.command_bytes_max < RAFT_COMMAND_BYTES_MIN:
+            raise ConfigError(
+                f"raft.command_bytes_max is {self.raft.command_bytes_max}, must be at least "
+                f"{RAFT_COMMAND_BYTES_MIN}, so that the agents' own commands fit: leave it out"
+            )
         self._check_addresses()
 
     def _check_addresses(self) -> None:

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
+from quorum import Config
 from quorumkit.addresses import format_address
 
 
@@ -70,6 +71,7 @@ def test_an_invalid_address_is_refused(text):
         ({"retry_join_wan": ["127.0.0.1:8302"]}, "need bind_wan"),
         ({"retry_join": ["10.0.0.1:8300"]}, "addresses belong in join"),
         ({"data_dir": ""}, "directory is empty"),
+        ({"raft": Config(command_bytes_max=65_536)}, "command_bytes_max is 65536, must be at"),
         ({"hold": "7s"}, "hold must be a number of seconds"),
     ],
 )

@@ -54,7 +54,7 @@ RAFT = quorum.Config(
     heartbeat=0.1,
     election_timeout=0.6,
     tail_entries=10,
-    command_bytes_max=1 << 20,
+    command_bytes_max=2 << 20,
     tuning=Tuning(snapshot_entries=40),
 )
 CALM_SECONDS = 45.0
