@@ -49,7 +49,10 @@ _LOADED: Final = "*loaded"
 """Stands among those fields if SQLModel has loaded the object from a database."""
 
 _CHANGED: Final = "*changed "
-"""Stands there before the name of each column that has been changed since."""
+"""Stands there before the name of each column that has been assigned since.
+
+Also if it has its first value again: a command may have saved another, which the sender never sees.
+"""
 
 _CHECKED_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
@@ -180,8 +183,8 @@ def _row_marks(row: Any) -> set[str]:
         return set()
     if state.identity != tuple(state.mapper.primary_key_from_instance(row)):
         return set()
-    columns = (state.attrs[column.key] for column in state.mapper.column_attrs)
-    return {_LOADED, *(_CHANGED + each.key for each in columns if each.history.has_changes())}
+    assigned = set(state.mapper.column_attrs.keys()) - state.unmodified
+    return {_LOADED, *(_CHANGED + name for name in assigned)}
 
 
 def _table_row(kind: Any, values: dict[str, Any], given: set[str], marks: Collection[str]) -> Any:

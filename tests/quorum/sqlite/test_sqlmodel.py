@@ -91,6 +91,17 @@ async def test_a_changed_row_arrives_detached_and_with_its_changes(autojump_cloc
         assert [[("United", 1)]] * 3 == [it.clubs() for it in await cluster.settle()]
 
 
+async def test_a_change_that_was_saved_can_be_taken_back(autojump_clock):
+    """The caller's object does not know that its first value is no longer in the database."""
+    async with open_cluster(League) as cluster:
+        league = cluster.replicas["n1"]
+        club = await league.do(League.save, Club(id=1, name="Rangers"))
+        for name in ("United", "Rangers"):
+            club.name = name
+            await league.do(League.add, club)
+            assert [(name, 1)] == await league.read(League.clubs)
+
+
 @pytest.mark.parametrize("deep", [False, True])
 async def test_a_copy_of_a_row_is_inserted(autojump_clock, deep):
     """If it arrived detached, `add` would silently do nothing."""
