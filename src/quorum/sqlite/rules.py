@@ -176,19 +176,24 @@ class Dependents:
         self._names = self._present_names()
         self._forgettable, self._dangling = set(run(_FORGETTABLE)), set(run(_DANGLING))
         self._broken, self._keyed = dict(self._broken_virtual_tables()), set(run(_KEYED))
-        has_counters = run("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")
-        self._counters = run("SELECT name, seq FROM sqlite_sequence") if has_counters else []
+        self._counters: dict[str, int] = {}
+        self.keep_counters(set())
 
     def keep_counters(self, removed: set[str]) -> None:
-        """Let `AUTOINCREMENT` go on where it was, in the tables that have replaced these."""
+        """Let `AUTOINCREMENT` go on where it was, in the tables that have replaced these.
+
+        Call this also after each `ALTER TABLE`, so that a counter follows its table to a new name.
+        """
         run = self._run
-        for old, counter in self._counters:
+        for old, counter in self._counters.items():
             found = run("SELECT name, sql FROM sqlite_schema WHERE name = ? COLLATE NOCASE", old)
             for name, sql in found if old.lower() in removed else ():
                 if has_autoincrement(sql):
                     run("DELETE FROM sqlite_sequence WHERE name = ? AND seq < ?", name, counter)
                     if not run("SELECT 1 FROM sqlite_sequence WHERE name = ?", name):
                         run("INSERT INTO sqlite_sequence VALUES (?, ?)", name, counter)
+        if run("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'"):
+            self._counters.update(run("SELECT name, seq FROM sqlite_sequence"))
 
     def problem(self, removed: set[str], *, may_rebuild: bool) -> str:
         """Return what the migration has lost, apart from what it has removed by name."""

@@ -129,6 +129,10 @@ class Writer(Connection):
         """The tables and views that the statement under way drops."""
         self._removed: set[str] = set()
         """The tables, indexes and triggers that a migration has dropped or altered by name."""
+        self._dependents: Dependents | None = None
+        """What the migration under way can lose."""
+        self._alters = False
+        """True if the statement under way is an `ALTER TABLE`."""
         self._may_rebuild = False
         """True if a migration has created or dropped a table."""
         self._has_analyzed = False
@@ -212,13 +216,13 @@ class Writer(Connection):
     @contextmanager
     def migrating(self, seed: str, time: int, steps_max: float) -> Iterator[None]:
         """Run a migration in the open transaction, which must be rolled back if this raises."""
-        dependents = Dependents(self.run)
+        dependents = self._dependents = Dependents(self.run)
         self._begin(seed, time, steps_max, alone=True)
         self._in_migration, self._removed, self._may_rebuild = True, set(), False
         try:
             yield
         finally:
-            self._in_migration = False
+            self._in_migration, self._dependents = False, None
             problem = self.end_command(keep=True)
             self.reset_pragmas()
             sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
@@ -332,13 +336,16 @@ class Writer(Connection):
     def before_statement(self) -> None:
         """Forget what the last statement has done."""
         self._dropped.clear()
+        self._alters = False
 
     def after_statement(self, cursor: Cursor) -> None:
-        """Keep the command from going on after the last row ID."""
+        """Keep the command from going on after the last row ID, and keep a migration's counters."""
         if cursor.lastrowid == ROWID_MAX:
             self.problem = ROWID_RESERVED
         elif self._is_alone and self._in_call:
             self._check_rows()
+        if self._alters and self._dependents:
+            self._dependents.keep_counters(self._removed)
 
     def before_step(self, cursor: Cursor) -> None:
         """Raise if the command has caught an error after which it must not go on."""
@@ -425,6 +432,7 @@ class Writer(Connection):
             self._configured.add(table)
         if action in _REMOVES and self._in_migration and not self._dropped:
             self._removed.add(table)
+        self._alters |= action == sqlite3.SQLITE_ALTER_TABLE
         self._may_rebuild |= action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_DROP_TABLE)
         if action in (sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_ALTER_TABLE):
             self._changes_tables = True

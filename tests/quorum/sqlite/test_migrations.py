@@ -223,6 +223,21 @@ def test_a_rebuilt_table_does_not_use_the_ids_of_deleted_rows_again(script, expe
     assert [[expected]] == select(machine, "SELECT max(id) FROM t")
 
 
+RENEW = f"{COUNTED('n')}; DROP TABLE {{0}}; ALTER TABLE n RENAME TO {{0}}".format
+RENAME = "ALTER TABLE t RENAME TO u"
+
+
+@pytest.mark.parametrize("script", [f"{RENAME}; {RENEW('u')}", f"{RENEW('t')}; {RENAME}"])
+def test_a_table_that_is_rebuilt_and_renamed_keeps_its_counter(script):
+    """The counter was looked for only under the table's first name."""
+    machine = start(kind=release(script))
+    apply(machine, 1, run(COUNTED("t"), "INSERT INTO t VALUES (9)", "DELETE FROM t"))
+    machine.rehearsal(2)()
+    switch_version(machine, 1, 2, 2)
+    apply(machine, 3, run("INSERT INTO u DEFAULT VALUES"))
+    assert [[10]] == select(machine, "SELECT id FROM u")
+
+
 def test_a_statement_that_a_migration_leaves_open_does_not_prevent_the_commit():
     """The rehearsal would not notice that, because it never commits."""
     kept = []
