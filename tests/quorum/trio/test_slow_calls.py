@@ -1,5 +1,6 @@
 """The caller's timeout is the only one: slow reads and commands run once, and are answered."""
 
+import sqlite3
 import threading
 import time
 from contextlib import asynccontextmanager
@@ -41,6 +42,14 @@ class Sales(Database):
         RUNS.append("query")
         MAY_END.wait(30)
         return 7
+
+    def count_for_ever(self) -> None:
+        numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)"
+        RUNS.append("query")
+        try:
+            self.db.execute(f"{numbers} SELECT count(*) FROM n")
+        except sqlite3.OperationalError as error:
+            RUNS.append(str(error))
 
     def rows(self) -> list[tuple[str, int]]:
         return self.db.execute("SELECT * FROM sales").fetchall()
@@ -137,6 +146,20 @@ async def test_a_read_ends_with_the_timeout_of_its_replica(tmp_path):
     async with sales(tmp_path, seconds=1) as (replica, _):
         with pytest.raises(Unavailable, match="raise the `timeout`"):
             await replica.read(Sales.report)
+
+
+async def test_a_read_that_a_client_has_cancelled_is_interrupted(tmp_path):
+    """Eight of them would keep all of the server's threads, so that nobody could read."""
+    async with sales(tmp_path) as (_, client):
+        async with trio.open_nursery() as calls:
+            calls.start_soon(client.read, Sales.count_for_ever)
+            while not RUNS:  # noqa: ASYNC110 - another thread adds to it
+                await trio.sleep(0.01)
+            calls.cancel_scope.cancel()
+        while len(RUNS) == 1:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        assert RUNS == ["query", "interrupted"]
+        assert await client.read(Sales.rows) == [("red", 1)]
 
 
 async def test_rows_reach_a_client_unchanged_or_not_at_all(tmp_path):

@@ -61,7 +61,9 @@ class _Line:
         self.reads: set[int] = set()
         """The reads and upgrades under way, by number. The end would stop their work."""
 
-    async def exchange(self, number: int, pack: Callable[[], bytes]) -> Any:
+    async def exchange(
+        self, number: int, pack: Callable[[], bytes], *, is_read: bool = False
+    ) -> Any:
         """Send a request and return its reply; raise `Unavailable` if it could not be sent."""
         message = pack()
         if self.connection is not None and self.connection.buffered:
@@ -73,6 +75,10 @@ class _Line:
         waiter = self.waiters[number] = Waiter()
         try:
             return await waiter.wait()
+        except trio.Cancelled:
+            if is_read and self.connection is not None:  # or it would keep a thread of the server
+                self.connection.send((protocol.pack(0, "cancel", number),))
+            raise
         finally:
             del self.waiters[number]
 
@@ -178,7 +184,8 @@ class Channel:
             line.reads.add(number)
         try:
             with trio.fail_at(deadline):
-                result = protocol.result_of(await line.exchange(number, pack))
+                reply = await line.exchange(number, pack, is_read=fields[0] == "read")
+            result = protocol.result_of(reply)
         except Overloaded:
             raise  # the other servers would say the same
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:

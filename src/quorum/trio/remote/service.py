@@ -5,8 +5,8 @@ Each request is one attempt. The client retries, and its session makes that safe
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from threading import current_thread, main_thread
 from time import perf_counter
@@ -86,6 +86,8 @@ class Service:
         self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
+        self._reads: dict[tuple[Connection, int], trio.CancelScope] = {}
+        """The batches of queries under way, by their client and the number of its request."""
         self._slow_answers: dict[bytes, bytes] = {}
         """The answers to the last slow reads, by the ID of the read."""
 
@@ -152,9 +154,12 @@ class Service:
             case ["propose" | "read" as kind, bytes(header), list(calls)] if _is_batch(calls):
                 meter = call_meters(server)["read" if kind == "read" else "do"]
                 answers = Answers(number, partial(self._send, connection), meter)
-                with answers.counting_failure(calls):
+                stoppable = self._stoppable(connection, number) if kind == "read" else nullcontext()
+                with stoppable, answers.counting_failure(calls):
                     await (self._read if kind == "read" else self._write)(header, calls, answers)
                 return answers.rest
+            case ["cancel", int(read)]:
+                return await self._cancel(connection, read)
             case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
                 seconds = protocol.POLL_SECONDS if wait else 0.0
                 return await self._watch(query, seen, seconds, read_id)
@@ -173,6 +178,19 @@ class Service:
                 return await self._read_backup(connection, index, offset)
             case _:
                 raise ProtocolError("it sent an unknown request")
+
+    @contextmanager
+    def _stoppable(self, connection: Connection, number: int) -> Iterator[None]:
+        try:
+            with trio.CancelScope() as self._reads[connection, number]:
+                yield
+        finally:
+            self._reads.pop((connection, number), None)
+
+    async def _cancel(self, connection: Connection, number: int) -> None:
+        await trio.lowlevel.checkpoint()  # lets a read begin that has arrived at the same time
+        if scope := self._reads.get((connection, number)):
+            scope.cancel()
 
     def _members(self) -> bytes:
         """Encode the members for a client, with the addresses that only the links know."""
