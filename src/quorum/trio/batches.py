@@ -27,8 +27,9 @@ from quorumkit.bridge.portal import Reply
 
 R = TypeVar("R")
 
-BATCH_CALLS_MAX: Final = 256
-"""The calls in one batch. Nothing else runs on a server while it applies them."""
+BATCH_CALLS_MAX: Final = 128
+"""The calls in one batch. Nothing else runs on a server while it applies them. With larger ones, a
+client and its server take turns instead of working at the same time."""
 
 BATCH_BYTES_MAX: Final = 128 << 10
 """The size of the calls in one batch, and of the answers in one reply. A larger one is alone."""
