@@ -6,6 +6,7 @@ closed at its end. Settings are refused; see `quorum.sqlite.preparation` for the
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -37,6 +38,9 @@ _SETTERS: Final = (
     *("enable_load_extension", "load_extension", "deserialize", "interrupt", "close"),
 )
 _OUTLIVES: Final = "would outlive this call: see what `prepare_connection` may set"
+
+_SEMICOLONS: Final = re.compile(r"""(?s);|'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?\*/""")
+"""Finds the semicolons, and the strings, quoted names and comments in which they do not count."""
 
 
 def watched(method: Callable[..., Any]) -> Any:
@@ -277,10 +281,9 @@ def quoted(name: str) -> str:
 
 def _statements(script: str) -> Iterator[str]:
     """Split a script at the semicolons that end a statement."""
-    statement = ""
-    for part in script.split(";"):
-        statement += f"{part};"
-        if sqlite3.complete_statement(statement):
-            yield statement
-            statement = ""
-    yield statement
+    script, start = f"{script};", 0
+    for found in _SEMICOLONS.finditer(script):
+        if found[0] == ";" and sqlite3.complete_statement(script[start : found.end()]):
+            yield script[start : found.end()]
+            start = found.end()
+    yield script[start:]

@@ -18,6 +18,7 @@ from quorum.sqlite.rules import (
     ROWID_RESERVED,
     added_functions,
     check_foreign_keys,
+    dangling_problem,
     index_problem,
     last_rowid_query,
     merge_problem,
@@ -134,6 +135,7 @@ def _adopt(path: Path, kind: type[Database]) -> int:
         if problem := (
             index_problem(run, added_functions(run))
             or schema_problem(list(tables.values()), set())
+            or dangling_problem(run)
             or merge_problem(run, (name for name in tables if name.endswith("_config")))
         ):
             raise sqlite3.NotSupportedError(problem)

@@ -25,8 +25,11 @@ CRISISMERGE_MAX: Final = 100
 _CONTENT: Final = re.compile(r"""(?is)\busing\s+fts([45]).*\bcontent\s*=\s*['"`\[]?([^'"`\],)]+)""")
 """Finds the version of a full-text index whose content is in another table, and that table."""
 
+_HAS_OPTIONS: Final = "SELECT 1 FROM pragma_table_list(?) WHERE type = 'shadow' AND ncol = 2 AND wr"
+"""Has a row if a table holds the options of a full-text index."""
+
 _GAP: Final = r"(?:\s|--[^\n]*\n|/\*.*?\*/)+"
-_DEFERRED: Final = re.compile(rf"(?is)(?<!not )\bdeferrable{_GAP}initially{_GAP}deferred\b")
+_DEFERRED: Final = re.compile(rf"(?is)(?<!\bnot )\bdeferrable{_GAP}initially{_GAP}deferred\b")
 
 _FORGETTABLE: Final = """
     SELECT type, lower(name), lower(tbl_name) FROM sqlite_schema s WHERE type = 'trigger'
@@ -78,12 +81,20 @@ def last_rowid_query(run: Callable[[str], list[Any]]) -> str:
     return f"SELECT 1 WHERE CASE WHEN 0 THEN 0 {cases} END"
 
 
+def emptied_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:
+    """Return the reason why a full-text index with options in these tables cannot be opened."""
+    for name in sorted(tables):
+        version = f"SELECT 1 FROM {quoted(name)} WHERE k = 'version'"  # noqa: S608 - quoted
+        if run(_HAS_OPTIONS, name) and not run(version):
+            return f"{name} belongs to a full-text index: delete rows only from the index itself"
+    return ""
+
+
 def merge_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:
     """Return the reason why options in these tables allow a full-text index too many segments."""
-    has_options = "SELECT 1 FROM pragma_table_list(?) WHERE type = 'shadow' AND ncol = 2 AND wr"
     for name in sorted(tables):
         too_high = f"SELECT 1 FROM {quoted(name)} WHERE k = 'crisismerge' AND v > ?"  # noqa: S608
-        if run(has_options, name) and run(too_high, CRISISMERGE_MAX):
+        if run(_HAS_OPTIONS, name) and run(too_high, CRISISMERGE_MAX):
             return f"crisismerge in {name} must be at most {CRISISMERGE_MAX}: set a lower value"
     return ""
 
@@ -156,6 +167,13 @@ def without_comments(sql: str) -> str:
     """Return SQL without its comments."""
     quotes = r"""("[^"]*"|'[^']*'|`[^`]*`|\[[^\]]*\])"""
     return re.sub(rf"(?s){quotes}|--[^\n]*|/\*.*?\*/", lambda it: it[1] or " ", sql)
+
+
+def dangling_problem(run: Callable[[str], list[Any]]) -> str:
+    """Return the reason why a table could not be written while foreign keys are enforced."""
+    for child, parent in sorted(run(_DANGLING)):
+        return f"{child} refers to {parent}, which does not exist: create it, or remove that key"
+    return ""
 
 
 def check_foreign_keys(violations: list[Any]) -> None:

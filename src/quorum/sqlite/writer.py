@@ -44,6 +44,7 @@ from quorum.sqlite.rules import (
     Dependents,
     added_functions,
     check_foreign_keys,
+    emptied_problem,
     index_problem,
     last_rowid_query,
     merge_problem,
@@ -278,6 +279,8 @@ class Writer(Connection):
             self.must_be_alone = True
             return self.problem or "a ROLLBACK conflict clause or trigger has undone the command"
         self._check_rows()
+        if self._configured:
+            self.problem = self.problem or emptied_problem(self.run, self._configured)
         if self._changes_tables:
             self.problem = self.problem or self.index_problem()
         if self._changes_tables or self._functions.asked_for_now:
@@ -428,7 +431,7 @@ class Writer(Connection):
         """Note a change of tables. Refuse a `DROP TABLE` that would change the rows of another."""
         if action == sqlite3.SQLITE_ANALYZE or table.startswith("sqlite_stat"):
             self._has_analyzed = True
-        if action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE) and table.endswith("_config"):
+        if table.endswith("_config") and action in {sqlite3.SQLITE_INSERT, *_CHANGES_ROWS}:
             self._configured.add(table)
         if action in _REMOVES and self._in_migration and not self._dropped:
             self._removed.add(table)

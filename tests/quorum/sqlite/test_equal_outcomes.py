@@ -160,6 +160,29 @@ def test_a_full_text_index_cannot_be_told_to_keep_all_segments(rows):
     assert not isinstance(accepted, Failed)
 
 
+def test_a_command_that_empties_all_tables_cannot_break_a_full_text_index():
+    """Only a server that had not restarted since could still write the index."""
+    create, empty = run("CREATE VIRTUAL TABLE f USING fts5(a)"), run("DELETE FROM f_config")
+    write, drop = run("INSERT INTO f VALUES ('a')"), run("DROP TABLE f")
+    _, *refused, written, dropped = outcomes(create, empty, empty, write, drop)
+    assert all("belongs to a full-text index" in each.reason for each in refused)
+    assert not any(isinstance(each, Failed) for each in (written, dropped))
+
+
+def test_a_script_is_not_read_again_for_each_semicolon_in_a_string(monkeypatch):
+    """A page of HTML kept all servers busy for seconds."""
+    checked, is_complete = [], sqlite3.complete_statement
+    monkeypatch.setattr(
+        sqlite3, "complete_statement", lambda sql: checked.append(sql) or is_complete(sql)
+    )
+
+    class Pages(Shop):
+        schema = f"{Shop.schema} /* it's; */ {ADD('&lt;' * 100)}; -- it's;\n {ADD('b')}"
+
+    assert [["&lt;" * 100], ["b"]] == select(start(kind=Pages), "SELECT name FROM items")
+    assert len(checked) == 4
+
+
 def test_no_command_sees_the_changes_of_its_connection():
     """That count begins anew with each restart."""
 
@@ -213,6 +236,14 @@ def test_a_comment_hides_no_deferred_foreign_key():
     """Its violation would make the commit fail on all servers."""
     create = "CREATE TABLE t (a REFERENCES items DEFERRABLE -- why\n INITIALLY /**/ DEFERRED)"
     assert "cannot be INITIALLY DEFERRED" in outcomes(run(create))[0].reason
+
+
+def test_a_name_that_ends_in_not_hides_no_deferred_foreign_key():
+    """It was taken for `NOT DEFERRABLE`."""
+    create = "CREATE TABLE t (a REFERENCES {} DEFERRABLE INITIALLY DEFERRED)".format
+    refused, accepted = outcomes(run(create("annot")), run(create("items NOT")))
+    assert "cannot be INITIALLY DEFERRED" in refused.reason
+    assert not isinstance(accepted, Failed)
 
 
 def test_the_steps_inside_a_virtual_table_do_not_depend_on_earlier_commands(monkeypatch):

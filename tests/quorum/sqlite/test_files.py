@@ -318,6 +318,7 @@ async def test_a_file_that_moves_in_again_is_not_migrated_again(nursery, tmp_pat
     [
         ("CREATE TABLE t (a REFERENCES items); INSERT INTO t VALUES (5)", "row 1 of t"),
         ("CREATE TABLE t (a REFERENCES items DEFERRABLE INITIALLY DEFERRED)", "DEFERRED"),
+        ("CREATE TABLE t (a REFERENCES gone)", "t refers to gone"),
         ("DROP TABLE items; DROP TABLE codes", "no tables"),
     ],
 )
