@@ -86,7 +86,8 @@ class Call(Generic[R]):
         """Leave the call out of all further attempts. The last one of a batch ends its task."""
         if not self.is_over:
             self.is_over, self._seconds = True, self.batch.waited
-            self._batches.drop_if_over(self.batch)
+            self.batch.has_cancelled_call = True
+            self.batch.drop_if_given_up()
             if self._reply is not None:
                 self._batches.meter.record(self._seconds, CANCELLED)
 
@@ -128,6 +129,7 @@ class Batch:
 
     scope: trio.CancelScope
     """The scope of its task, if it has one of its own."""
+    has_cancelled_call = False
 
     def __init__(self, batches: Batches, first: Call[Any]) -> None:
         self._batches = batches
@@ -156,6 +158,11 @@ class Batch:
             elif not call.is_over and len(self.calls) > 1:
                 self.calls[position] = _MOVED
                 self._batches.repeat_alone(call, self.began)
+
+    def drop_if_given_up(self) -> None:
+        """End the task if it only works for calls that were cancelled."""
+        if self.has_cancelled_call:
+            self._batches.drop_if_over(self)
 
     def fail(self, error: Exception) -> None:
         """End the remaining calls. Each gets its own error, or one would collect all tracebacks."""

@@ -17,6 +17,7 @@ from quorum.net import client_port
 from quorum.sqlite import Database
 from quorum.trio.remote import client as client_module
 from quorum.trio.remote import service
+from tests.quorum.sqlite.shop import until
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
 RUNS: list[str] = []
@@ -160,6 +161,26 @@ async def test_a_read_that_a_client_has_cancelled_is_interrupted(tmp_path):
             await trio.sleep(0.01)
         assert RUNS == ["query", "interrupted"]
         assert await client.read(Sales.rows) == [("red", 1)]
+
+
+async def test_a_cancelled_read_is_interrupted_once_the_rest_of_its_batch_is_answered(tmp_path):
+    """Only a cancellation looked whether anybody still waited for the batch."""
+
+    async def give_up(scope):
+        with scope:
+            await client.read(Sales.count_for_ever)
+
+    async with sales(tmp_path) as (_, client):
+        async with trio.open_nursery() as calls:
+            calls.start_soon(client.read, Sales.report)
+            await until(lambda: RUNS)  # so that the next two are sent together
+            calls.start_soon(give_up, scope := trio.CancelScope())
+            calls.start_soon(client.read, Sales.report)
+            await until(lambda: len(RUNS) == 3)
+            scope.cancel()
+            MAY_END.set()
+        await until(lambda: len(RUNS) == 4)
+        assert RUNS[-1] == "interrupted"
 
 
 async def test_rows_reach_a_client_unchanged_or_not_at_all(tmp_path):

@@ -88,6 +88,8 @@ class _Line:
             case [number, protocol.PART, answers]:
                 if batch := self.batches.get(number):
                     batch.settle(protocol.answers_of(answers, len(batch.calls)))
+                    if number in self.reads:
+                        batch.drop_if_given_up()
             case [number, *_] if number in self.waiters:
                 self.waiters[number].settle(reply)
 
