@@ -173,7 +173,9 @@ def test_a_script_is_not_read_again_for_each_semicolon_in_a_string(monkeypatch):
     """A page of HTML kept all servers busy for seconds."""
     checked, is_complete = [], sqlite3.complete_statement
     monkeypatch.setattr(
-        sqlite3, "complete_statement", lambda sql: checked.append(sql) or is_complete(sql)
+        sqlite3,
+        "complete_statement",
+        lambda sql: checked.append(sql) or is_complete(sql),  # type: ignore[func-returns-value]
     )
 
     class Pages(Shop):

@@ -240,11 +240,11 @@ def test_on_disk_as_a_base_class_gives_no_empty_sync():
     """Otherwise the log would be compacted although the machine has stored nothing."""
 
     class Unsynced(Journal, OnDisk):
-        open = Journal.restore
-        export = close = Journal.snapshot
+        open = Journal.restore  # type: ignore[assignment]
+        export = close = Journal.snapshot  # type: ignore[assignment]
 
     with pytest.raises(TypeError, match=r"abstract method '?sync"):
-        Unsynced()
+        Unsynced()  # type: ignore[abstract]
 
 
 async def test_a_machine_on_disk_must_return_its_index():
