@@ -34,8 +34,10 @@ ALL = {"policies": 1, "roles": 1, "tokens": 4, "nodes": 2, "queries": 2, "keys":
 
 @pytest.fixture
 def answers(monkeypatch):
-    """The recorded answers, which all HTTP requests get."""
-    answers = json.loads(Path(__file__).with_name("consul-1.7.3.json").read_text())
+    """The recorded answers, which all HTTP requests get. The token that expires is still valid."""
+    recorded = Path(__file__).with_name("consul-1.7.3.json").read_text()
+    expiry = '"ExpirationTime": "'
+    answers = json.loads(recorded.replace(f"{expiry}2026", f"{expiry}2126"))
 
     async def answer(_transport, request: httpx.Request) -> httpx.Response:
         status, body = answers[request.url.raw_path.decode()]
