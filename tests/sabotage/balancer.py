@@ -6,7 +6,7 @@ from math import inf
 
 from catalog.balancer import outliers, pool
 from catalog.balancer.outliers import OutlierDetector
-from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.features.local.owners import Owners
 from catalog.features.local.registrations import LocalState
 from tests.sabotage.rows import Named, broken
 
@@ -36,7 +36,7 @@ def ejection_by_chance(patch):
 @broken(Named(f"{OWNERS}a_service_is_critical_when_another_takes_its_address[port]"))
 def taken_port_stays_healthy(patch):
     """Requests go to another service that has taken the port."""
-    patch.setattr(AntiEntropy, "_displace_others", lambda *_: set())
+    patch.setattr(Owners, "displace_others", lambda *_: set())
 
 
 @broken(Named(f"{OWNERS}only_the_operator_ends_draining_and_maintenance[Drain]"))

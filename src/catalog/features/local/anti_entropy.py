@@ -9,11 +9,7 @@ made, and writes that failed. The agent's disk is written before the catalog
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from hmac import compare_digest
-from itertools import takewhile
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
@@ -31,6 +27,7 @@ from catalog.errors import (
 )
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.features.local.group_commit import GroupCommit
+from catalog.features.local.owners import RETURN_SECONDS, Owners
 from catalog.features.local.persistence import RegistrationFiles
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.local.requests import (
@@ -67,13 +64,6 @@ log = logging.getLogger("catalog")
 
 RESUME_SECONDS: Final = 60.0
 """The time after its start in which an agent uses check results from before the restart."""
-RETURN_SECONDS: Final = 10.0
-"""The time after its start in which an agent waits for programs to register again."""
-RECONNECT_SECONDS: Final = 1.0
-"""The time after its start in which the programs that are running find an agent again."""
-ORPHAN_SECONDS: Final = 0.1
-"""The time after which a service without owners is critical. The end of a `Hold` may just precede
-a deregistration, or the end of this agent."""
 
 
 class Publisher(Protocol):
@@ -138,14 +128,14 @@ class AntiEntropy:
         self._service_wakeups: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
         self._checks_wakeup = trio.Event()
-        self._holds: Counter[tuple[str, str]] = Counter()
-        """The number of open `Hold` requests by service ID and owner."""
-        self._orphans: dict[str, float] = {}
-        """The times at which services that have lost their last owner become critical, in order."""
+        self._owners = Owners(
+            self.local,
+            self._tokens,
+            inherited=() if files is None else files.saved.owners,
+            changed=self._publish_later,
+            deadlines_changed=self._deadlines_changed,
+        )
         self._returning = () if files is None else files.saved.others
-        self._inherited = set(() if files is None else files.saved.owners)
-        """The services that had owners before the restart, until these have had time to return."""
-        self._reconnected = trio.Event()
         if files is not None:
             self.local.restore(files.saved, files.load_results(), now=self._compare_at)
         if maintenance is not None:
@@ -168,7 +158,7 @@ class AntiEntropy:
         if service is not request.service:
             request = evolve(request, service=service)
         service = local.as_registered(service)
-        if request.owner and request.owner < before.owner and self._may_be_held(before):
+        if request.owner and request.owner < before.owner and self._owners.may_be_held(before):
             before.claims[request.owner] = request
             if before.vacated is None:
                 return self._index
@@ -181,14 +171,14 @@ class AntiEntropy:
             )
         if known == service or service.enable_tag_override:
             self._read_again = True  # the catalog's entry may have changed
-        self._define(request)
-        displaced = self._displace_others(request, None if before.vacated else known)
+        self._owners.define(request)
+        displaced = self._owners.displace_others(request, None if before.vacated else known)
         try:
             with self._tokens.registering(service.id):
                 return await self._publish(service.id)
         except (Refused, ProtocolError, PermissionDenied):
             for key in displaced & local.registrations.keys():
-                self._vacate(key, None)
+                self._owners.vacate(key, None)
             if local.service(service.id) == service:
                 local.registrations[service.id].claims.pop(request.owner, None)
                 if known is not None:
@@ -208,116 +198,22 @@ class AntiEntropy:
     @answers(Hold)
     async def hold(self, request: Hold) -> None:
         """Wait until the owner ends, and then let the others have its service."""
-        key = request.service_id, request.owner
-        self._holds[key] += 1  # the agent may notice a lost connection only after the next one
-        try:
-            await trio.sleep_forever()
-        finally:
-            self._holds[key] -= 1
-            if not self._holds[key]:
-                del self._holds[key]
-                self._end_claim(*key)
+        await self._owners.hold(request)
 
     @answers(Deregister)
     async def deregister(self, request: Deregister) -> int:
         """Deregister a service, unless the request is that of one owner and another one is left."""
-        if request.owner and request.service_id in self._inherited:
-            with trio.move_on_after(RECONNECT_SECONDS, shield=True):  # the owner may not wait
-                await self._reconnected.wait()
+        if request.owner:
+            await self._owners.wait_reconnected(request.service_id)
         self._tokens.note(request.service_id, request)
         known = self.local.registrations.get(request.service_id)
         if known is not None and request.owner:
-            self._end_claim(request.service_id, request.owner)
-        if known is None or not request.owner or self._was_last(known, request.owner):
+            self._owners.end_claim(request.service_id, request.owner)
+        if known is None or not request.owner or self._owners.was_last(known, request.owner):
             # An owner that still runs registers it again, which must not end its draining.
             may_return = bool(request.owner or (known and known.claims))
             self.local.deregister(request.service_id, may_return=may_return)
         return await self._publish(request.service_id)
-
-    def _may_be_held(self, known: Registration) -> bool:
-        """Return whether the latest owner still runs, or may return after the agent's restart."""
-        return known.owner in known.claims or trio.current_time() < self._started + RETURN_SECONDS
-
-    def _was_last(self, known: Registration, owner: str) -> bool:
-        """Return whether a service has no other owner than this one, which has ended."""
-        if not known.owner or known.claims:
-            return False
-        return owner == known.owner or not self._may_be_held(known)
-
-    def _define(self, request: Register) -> None:
-        """Give a service the definition of this request."""
-        service, owner, now = request.service, request.owner, trio.current_time()
-        before = self.local.registrations.get(service.id) or Registration()
-        known = before.service
-        if known is not None and before.accepted and before.owner in before.claims:
-            before.replaced[before.owner] = known
-        self.local.register(
-            service, now=now, token=request.acl_token, keep=request.keep, owner=owner
-        )
-        before.accepted |= before.replaced.pop(owner, None) == self.local.as_registered(service)
-        # An owner repeats its request after each lost connection, which must not undo an override.
-        if known is not None and (known.tags != service.tags or not owner):
-            self.local.registrations[service.id].retagged = True
-        if owner:
-            self.local.registrations[service.id].claims[owner] = request
-
-    def _end_claim(self, service_id: str, owner: str) -> None:
-        """Forget an owner; if the service has its definition, it gets that of the next one."""
-        known = self.local.registrations.get(service_id)
-        if known is None:
-            return
-        ended = known.claims.pop(owner, None)
-        known.replaced.pop(owner, None)
-        if known.claims and known.owner == owner:
-            if ended is not None:  # the token of the next one may have expired
-                self._tokens.note(service_id, ended)
-            with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
-                self._define(known.claims[max(known.claims)])
-            self._registrations_changed(service_id)
-            self._wakeup.set()
-        elif known.owner and not known.claims:
-            self._orphans.pop(service_id, None)
-            self._orphans[service_id] = trio.current_time() + ORPHAN_SECONDS
-            self._deadlines_changed()
-
-    def _vacate_orphans(self, now: float) -> None:
-        """Make the services critical whose last owner has ended without a deregistration."""
-        for key in list(takewhile(lambda key: self._orphans[key] <= now, self._orphans)):
-            del self._orphans[key]
-            known = self.local.registrations.get(key)
-            if known is None or not known.owner or known.claims or known.vacated:
-                continue
-            if not any(held == key for held, _ in self._holds):
-                self._vacate(key, "the process that registered it has ended")
-
-    def _displace_others(self, request: Register, known: Service | None) -> set[str]:
-        """Make the services critical whose address an owner has just taken; return their IDs.
-
-        One process may serve several names at a port. A token displaces only what it registered.
-        """
-        service = request.service
-        if not request.owner or (
-            known and (known.address, known.port) == (service.address, service.port)
-        ):
-            return set()
-        process = request.owner.rpartition("-")[2]
-        displaced = {
-            key
-            for key, other in self.local.sharing_address(service).items()
-            if not other.vacated
-            and compare_digest(other.token.encode(), request.acl_token.encode())
-            and all(owner.rpartition("-")[2] != process for owner in other.claims)
-        }
-        for key in displaced:
-            self._vacate(key, f"service {service.name!r} has taken its address and port")
-        return displaced
-
-    def _vacate(self, key: str, reason: str | None) -> None:
-        if reason is not None:
-            log.warning("%s is critical: %s", key, reason)
-        self.local.vacate(key, reason)
-        self._registrations_changed(key)
-        self._wakeup.set()
 
     @answers(Drain)
     async def drain(self, request: Drain) -> int:
@@ -391,7 +287,7 @@ class AntiEntropy:
         self._tokens.note(request.service_id, request)
         known = self.local.registrations[request.service_id]
         if known.vacated and known.claims:  # it runs, so it shares its port, as behind a proxy
-            self._vacate(request.service_id, None)
+            self._owners.vacate(request.service_id, None)
         for check_id in checks:
             self.report(check_id, request.status, request.output)
 
@@ -439,7 +335,7 @@ class AntiEntropy:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._disk.run)
             nursery.start_soon(self._run_expiry)
-            nursery.start_soon(self._forget_missing_owners)
+            nursery.start_soon(self._owners.forget_missing)
             if self._publisher is not None:
                 nursery.start_soon(self._publisher.run)
             while self._publisher is None or not self._publisher.serverless:
@@ -448,16 +344,6 @@ class AntiEntropy:
                 with trio.move_on_at(self._compare_at):
                     await self._wakeup.wait()
 
-    async def _forget_missing_owners(self) -> None:
-        """Let the owners that have not returned after a restart give way to the others."""
-        await trio.sleep(RECONNECT_SECONDS)
-        self._inherited.clear()
-        self._reconnected.set()
-        await trio.sleep_until(self._started + RETURN_SECONDS)
-        for key, known in list(self.local.registrations.items()):
-            if known.owner and known.owner not in known.claims:
-                self._end_claim(key, known.owner)
-
     async def _run_expiry(self) -> None:
         """Expire checks in time, also while a write waits for the servers."""
         forget_at = self._started + RESUME_SECONDS
@@ -465,14 +351,14 @@ class AntiEntropy:
             if trio.current_time() >= forget_at:
                 self.local.forget_results()
                 forget_at = inf
-            self._vacate_orphans(trio.current_time())
+            self._owners.vacate_orphans(trio.current_time())
             await self._expire(trio.current_time())
             with trio.move_on_at(min(self._deadline, forget_at)) as self._next_expiry:
                 await trio.sleep_forever()
 
     @property
     def _deadline(self) -> float:
-        return min(self.local.deadline, next(iter(self._orphans.values()), inf))
+        return min(self.local.deadline, self._owners.deadline)
 
     def _deadlines_changed(self) -> None:
         if self._deadline < self._next_expiry.deadline:  # noqa: PLR1730 - setting is slow
@@ -564,6 +450,10 @@ class AntiEntropy:
             self._wakeup.set()  # the caller may undo its change, which `run` then writes
             raise self._errors[key]
         return index
+
+    def _publish_later(self, key: str) -> None:
+        self._registrations_changed(key)
+        self._wakeup.set()
 
     def _registrations_changed(self, key: str) -> None:
         self._disk.version += 1

@@ -9,7 +9,7 @@ import trio
 
 import catalog
 from catalog import Service, Status, TtlCheck
-from catalog.features.local import anti_entropy
+from catalog.features.local import anti_entropy, owners
 from catalog.features.local.owner import HOLD_PAUSE_SECONDS
 from catalog.features.local.requests import Deregister, Drain, Hold, Maintain, Register
 from quorumkit.simulation.scheduling import without_threads
@@ -75,7 +75,7 @@ async def test_a_killed_owner_gives_way_and_keeps_nothing(agent, eventually, nur
 
 async def test_an_owner_that_returns_replaces_a_later_one_that_was_killed(agent, autojump_clock):
     """Both have lost their connections, and only the older one still runs."""
-    await trio.sleep(anti_entropy.RETURN_SECONDS)
+    await trio.sleep(owners.RETURN_SECONDS)
     await agent.ask(Register(NEW, owner="2"))
     with trio.move_on_after(1):
         await agent.ask(Hold("web", "2"))
@@ -98,7 +98,7 @@ async def test_after_a_restart_the_latest_owner_has_some_time_to_return(
             for owner in returning:
                 await agent.ask(requests[owner])
                 assert [NEW.port] == await ports(agent)
-            await trio.sleep(anti_entropy.RETURN_SECONDS + 1)
+            await trio.sleep(owners.RETURN_SECONDS + 1)
             assert [left.port] == await ports(agent)
 
 
@@ -141,7 +141,7 @@ async def test_a_service_is_critical_when_its_last_owner_has_died(agent, eventua
     """It needs no check for that. The next registration brings it back."""
     first, last = [await nursery.start(own_until_killed, agent.address, OLD, one) for one in "12"]
     first.cancel()
-    await trio.sleep(2 * anti_entropy.ORPHAN_SECONDS)
+    await trio.sleep(2 * owners.ORPHAN_SECONDS)
     assert [OLD.port] == await ports(agent)
 
     last.cancel()
