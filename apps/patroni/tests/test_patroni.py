@@ -9,6 +9,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
+from patroni import global_config, validator
 from patroni.exceptions import DCSError, PatroniFatalException
 from patroni.postgresql.mpp import Null
 
@@ -37,6 +38,7 @@ def start(tmp_path):
 def test_one_node_holds_the_leader_lock_until_it_expires(start):
     """The expiry wakes the other node. The former holder cannot touch the new lock."""
     a, b, _ = map(start, "abw")
+    assert a.set_config_value("{}")
     assert a.attempt_to_acquire_leader()
     old = b.get_cluster()
     assert not b.attempt_to_acquire_leader()
@@ -50,6 +52,32 @@ def test_one_node_holds_the_leader_lock_until_it_expires(start):
     assert not a.update_leader(old, None)
     assert not a.delete_leader(old.leader)
     assert b.delete_leader(b.get_cluster().leader)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", ["primary", "demoted", "chosen", "led before", "standby cluster"])
+def test_a_standby_is_not_the_first_to_lead_a_new_store(start, way, caplog, monkeypatch):
+    """It may be behind. A stopped primary has the role `demoted`, and `replica` in its recovery."""
+    a, b, _ = map(start, "abw")
+    assert b.initialize(sysid="7")
+    assert b.manual_failover(None, "b")
+    assert not a.attempt_to_acquire_leader()  # a restarted Patroni may not have told its role yet
+    a.touch_member({"role": "replica"})
+    assert not a.attempt_to_acquire_leader()
+    assert "patronictl failover --candidate" in caplog.text
+
+    if way == "chosen":
+        assert b.manual_failover(None, "a")
+    elif way == "led before":
+        assert b.set_config_value("{}")
+    elif way == "standby cluster":
+        monkeypatch.setattr(type(global_config), "is_standby_cluster", True)
+    else:
+        a.touch_member({"role": way})
+        a.touch_member({"role": "replica"})
+
+    assert a.get_cluster().is_unlocked()
+    assert a.attempt_to_acquire_leader()
 
 
 @pytest.mark.long
@@ -121,6 +149,31 @@ def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys
         path.write_text(text)
         assert cli.main(["validate", str(path)]) == bool(error)
         assert error in capsys.readouterr().err
+
+
+def test_validation_refuses_a_stale_module_and_raft_in_the_database(tmp_path, monkeypatch, capsys):
+    """Patroni deletes `data_dir` to copy a database again, and with it any link in there."""
+    module, path, data = (tmp_path / name for name in ("quorum.py", "patroni.yml", "data"))
+    monkeypatch.setattr(cli, "_module_path", lambda: module)
+    monkeypatch.setattr(validator.Schema, "__call__", lambda *_: [])  # it needs PostgreSQL
+    data.mkdir()
+    (data / "out").symlink_to(tmp_path)
+    (tmp_path / "in").symlink_to(data)
+
+    def error(directory):
+        section = f"{{directory: '{tmp_path / directory}', members: {{a: '127.0.0.1:1'}}}}"
+        path.write_text(f"scope: s\nname: a\nquorum: {section}\npostgresql: {{data_dir: '{data}'}}")
+        status, text = cli.main(["validate", str(path)]), capsys.readouterr().err
+        assert status == bool(text)
+        return text
+
+    assert "quorum_patroni install" in error("raft")
+    module.write_text("from quorum.patroni.dcs import Quorum")
+    assert "quorum_patroni install" in error("raft")
+    cli.main(["install"])
+    assert not error("data-raft")
+    for directory in ("data", "data/raft", "in/raft", "data/out/raft"):
+        assert "inside postgresql.data_dir" in error(directory)
 
 
 @pytest.mark.long

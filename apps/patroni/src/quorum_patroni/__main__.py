@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import logging
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import patroni
 import trio
@@ -37,7 +38,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         path = _module_path()
         if options.command == "install":
-            if not path.exists() or path.read_text() != MODULE:
+            if not _is_installed():
                 path.write_text(MODULE)
             sys.stdout.write(f"Installed {path}\n")
         elif options.command == "validate":
@@ -54,6 +55,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _module_path() -> Path:
     """Return where the module belongs. Patroni looks for stores in its own directory only."""
     return Path(patroni.__file__).parent / "dcs" / "quorum.py"
+
+
+def _is_installed() -> bool:
+    return _module_path().exists() and _module_path().read_text() == MODULE
 
 
 def _load(path: Path) -> Settings:
@@ -78,10 +83,12 @@ def _validate(path: Path) -> None:
             "psycopg2-binary or psycopg[binary]"
         ) from None
 
-    def problems(found: dict[str, object]) -> list[str]:
-        return list(validator.schema(found)) if "postgresql" in found else []
+    def problems(found: dict[str, Any]) -> list[str]:
+        if "postgresql" not in found:  # a witness
+            return []
+        return list(validator.schema(found)) or list(_problems_of_node(settings, found))
 
-    _load(path)
+    settings = _load(path)
     rules = validator.schema.validator.items()  # the rules refer to this global object
     validator.schema.validator = {k: v for k, v in rules if not isinstance(v, validator.Case)}
     validator.populate_validate_params(ignore_listen_port=True)
@@ -89,6 +96,21 @@ def _validate(path: Path) -> None:
         config.Config(str(path), validator=problems)
     except exceptions.ConfigParseError as error:
         raise ConfigError(f"{path}: {error.value}") from None
+
+
+def _problems_of_node(settings: Settings, found: dict[str, Any]) -> Iterator[str]:
+    """Yield what is wrong with a database machine whose sections are valid, each on its own."""
+    raft, data = Path(settings.directory), Path(found["postgresql"]["data_dir"]).resolve()
+    if any(folder.resolve().is_relative_to(data) for folder in (raft, *raft.parents)):
+        yield (
+            f"quorum.directory {raft} is inside postgresql.data_dir, which Patroni may delete or "
+            "overwrite: choose a directory outside it"
+        )
+    if not _is_installed():
+        yield (
+            f"{_module_path()} is missing or from another release, so Patroni would not find the "
+            "store: run `python -m quorum_patroni install`"
+        )
 
 
 async def _witness(settings: Settings) -> None:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from logging import ERROR
 from typing import Any
 
-from patroni import dcs
+from patroni import dcs, global_config
 from patroni.exceptions import DCSError, PatroniFatalException
 
 from quorum import QuorumError
@@ -38,6 +38,8 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or 30)
         self._retry_timeout = float(config.get("retry_timeout") or 10)
+        self._was_primary = False
+        """True if this process has seen a primary's data directory, running or stopped."""
         linecache.clearcache()  # attrs leaves 0.5 MB of generated source code there
         try:
             self._store = Store(config, self._on_change)
@@ -124,8 +126,33 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
     # The leader lock.
 
     def attempt_to_acquire_leader(self) -> bool:
-        """Take the lock if it is free, or renew it if this node holds it."""
+        """Take the lock, unless this is a standby that cannot know whether it lacks rows."""
+        if not self._may_lead():
+            log_event(
+                ERROR,
+                "patroni_promotion_refused",
+                "%(node)s is not promoted: it is a standby, and the store has never had a primary, "
+                "so it may lack acknowledged rows. Start Patroni on the former primary. If that is "
+                "lost, or waits too, choose the node with the highest LSN in `patronictl list`, "
+                "and run `patronictl failover --candidate NAME`",
+                node=self._name,
+            )
+            return False
+        return self._acquire_or_renew()
 
+    def _may_lead(self) -> bool:
+        """Return False for a standby in a new store, unless an operator has chosen it.
+
+        The first holder of the lock writes `config`. The key `initialize` proves less: a former
+        primary writes it before its recovery, during which a standby would win the race.
+        """
+        if self._was_primary or global_config.is_standby_cluster:  # the latter promotes no node
+            return True
+        cluster = self.cluster or self.get_cluster()
+        is_chosen = cluster.failover is not None and cluster.failover.candidate == self._name
+        return cluster.config is not None or is_chosen
+
+    def _acquire_or_renew(self) -> bool:
         async def acquire(leases: Any) -> bool:
             key, name = self.leader_path, self._name
             lock = await leases.read(Leases.get, key)
@@ -138,7 +165,7 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
         return bool(self._call(acquire))
 
     def _update_leader(self, leader: Any) -> bool:  # noqa: ARG002 - it may be out of date
-        return self.attempt_to_acquire_leader()
+        return self._acquire_or_renew()
 
     def take_leader(self) -> bool:
         """Take the lock unconditionally, after this node has bootstrapped the database."""
@@ -158,6 +185,7 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
 
     def touch_member(self, data: dict[str, Any]) -> bool:
         """Publish this node's state for one TTL. Patroni ends each cycle with this."""
+        self._was_primary |= data.get("role") in ("primary", "demoted")
         value = json.dumps(data, separators=(",", ":"))
         stored = self._write(Leases.put, self.member_path, value, self._ttl, seconds=STATUS_SECONDS)
         cluster = self.cluster
