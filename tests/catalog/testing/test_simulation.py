@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import count
 
 import pytest
 import trio
 from attrs import frozen
 
-from catalog import CatalogError, Command, Feature, Query, Store, Table, Unavailable
+from catalog import (
+    CatalogError,
+    Command,
+    Feature,
+    Query,
+    Refuse,
+    Refused,
+    Store,
+    Table,
+    Unavailable,
+)
 from catalog.testing import SimulationFailed, open_cluster, simulate
 
 
@@ -111,6 +121,23 @@ def test_a_faulty_query_fails_the_run_with_its_own_error(monkeypatch):
             await node.read(GetTotal())
 
     with pytest.raises(SimulationFailed, match="GetTotal failed: ZeroDivisionError"):
+        simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=1)
+
+
+@pytest.mark.parametrize("also", [None, Increment()])
+def test_a_simulation_warns_if_all_commands_are_refused(monkeypatch, also):
+    """One that succeeds is enough. Warnings are errors in these tests."""
+
+    def refuse(_self, _db):
+        raise Refuse("conflict", "it is taken")
+
+    async def work(node):
+        with suppress(Refused):
+            await node.do(Divide(1))
+        await (node.do(also) if also else node.read(GetTotal()))
+
+    monkeypatch.setattr(Divide, "apply", refuse)
+    with nullcontext() if also else pytest.warns(UserWarning, match="no command succ.*is taken"):
         simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=1)
 
 
