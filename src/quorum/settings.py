@@ -156,6 +156,8 @@ def load_settings(
 
     """
     found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
+    if isinstance(given.get("raft"), Config):  # it replaces the table, which may hold a mistake
+        make(Config, found.get("raft", {}), f"{source}: raft", error=ConfigError)
     for name, value in given.items():
         if isinstance(value, dict) and name in TABLES:
             found[name] = found.get(name, {}) | value

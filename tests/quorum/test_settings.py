@@ -71,6 +71,14 @@ def test_the_environment_overrides_the_file(file, monkeypatch):
     assert {"n2": "h:1", "n3": "h:2"} == load_settings().members
 
 
+def test_a_table_that_an_argument_replaces_is_checked(file):
+    """A setting that no longer exists is refused by name."""
+    assert load_settings(file, name="n1", raft=Config()).raft == Config()
+    file.write_text(FILE.replace("heartbeat", "heart_beat"))
+    with pytest.raises(ConfigError, match="raft has no setting 'heart_beat'"):
+        load_settings(file, name="n1", raft=Config())
+
+
 def test_the_seed_of_a_simulation_is_no_setting(file, monkeypatch):
     """Repeating a simulation puts the seed into the application's environment too."""
     monkeypatch.setenv(SEED, "1")

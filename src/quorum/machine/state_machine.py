@@ -227,7 +227,7 @@ def check_usable(machine: object) -> None:
     if isinstance(machine, type):
         raise ConfigError(f"the machine is the class {machine.__name__}: give an object of it")
     kind = type(machine).__name__
-    if not isinstance(machine, StateMachine):
+    if StateMachine not in type(machine).__mro__:  # `register` would give it no defaults
         raise ConfigError(
             f"{kind} does not inherit from quorum.StateMachine; nothing was started: write `class "
             f"{kind}(quorum.StateMachine)`, or use `open_replica` if it has `@command` methods"
@@ -286,7 +286,8 @@ def _check_methods(machine: object, interface: type) -> None:
 
 def _check_wholly_on_disk(machine: StateMachine) -> None:
     """Refuse a machine that is nearly `OnDisk`: each restart would apply the log to it again."""
-    if hasattr(machine, "open") and hasattr(machine, "sync") and not isinstance(machine, OnDisk):
+    found = [getattr(machine, name) for name in ("open", "sync") if hasattr(machine, name)]
+    if len(found) == 2 and any(map(callable, found)) and not isinstance(machine, OnDisk):
         raise ConfigError(
             f"{type(machine).__name__} has `open` and `sync`, which would never be called: define "
             "all of `open`, `sync`, `export` and `close` in it (see quorum.OnDisk), or give yours "

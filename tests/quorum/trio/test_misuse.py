@@ -23,6 +23,7 @@ from quorum import (
     MemoryStorage,
     OnDisk,
     Sessions,
+    StateMachine,
     TcpLinks,
     command,
     open_replica,
@@ -196,6 +197,11 @@ class Forgetful:
         return b""
 
 
+@StateMachine.register
+class Registered(Forgetful):
+    """A machine that passes `isinstance`, but has none of the defaults."""
+
+
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions], ids=["alone", "in sessions"])
 @pytest.mark.parametrize(
     ("machine", "words"),
@@ -216,6 +222,7 @@ class Forgetful:
         (Proxy(WellMixed()), "Proxy.__getattr__ is never asked for `migrate`"),
         (Large(), "Large.is_large is True, must be a method"),
         (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
+        (Registered(), "Registered does not inherit from quorum.StateMachine"),
         (Labelled(), "Labelled.version is '1.0', must be at least 1"),
         (Releasing(), "Releasing.release is .*, must be a whole number"),
         (Formatted(), "Formatted.digest_format is 'json', must be bytes"),
@@ -228,6 +235,13 @@ async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
             "ann", wrap(machine), storage=MemoryStorage(), links=MemoryNetwork().link("ann")
         ):
             pass
+
+
+def test_data_named_like_the_methods_of_a_machine_on_disk_is_accepted():
+    """Only methods show that a machine was meant to be on disk."""
+    machine = Journal()
+    machine.open, machine.sync = {"ticket": 1}, False
+    Sessions(machine)
 
 
 def test_a_mixin_and_a_wrapper_that_lose_nothing_are_accepted():
