@@ -127,8 +127,8 @@ class Call(Generic[R]):
 class Batch:
     """The calls that are sent together."""
 
-    scope: trio.CancelScope
-    """The scope of its task, if it has one of its own."""
+    scope: trio.CancelScope | None = None
+    """The scope of its own task, once that has begun."""
     has_cancelled_call = False
 
     def __init__(self, batches: Batches, first: Call[Any]) -> None:
@@ -161,8 +161,8 @@ class Batch:
 
     def drop_if_given_up(self) -> None:
         """End the task if it only works for calls that were cancelled."""
-        if self.has_cancelled_call:
-            self._batches.drop_if_over(self)
+        if self.scope and self.has_cancelled_call and all(c.is_over for c in reversed(self.calls)):
+            self.scope.cancel()
 
     def fail(self, error: Exception) -> None:
         """End the remaining calls. Each gets its own error, or one would collect all tracebacks."""
@@ -249,11 +249,6 @@ class Batches:
         else:
             self._start(Batch(self, call)).began = began
 
-    def drop_if_over(self, batch: Batch) -> None:
-        """End the task of a batch for which no caller waits any more."""
-        if batch is not self._open and all(call.is_over for call in reversed(batch.calls)):
-            batch.scope.cancel()
-
     async def perform(self, batch: Batch) -> None:
         """Send a batch in this task, and end all its calls."""
         self._was_alone = len(batch.calls) == 1
@@ -271,7 +266,6 @@ class Batches:
     def _start(self, batch: Batch) -> Batch:
         if self._nursery.cancel_scope.cancel_called:
             raise self._closed(False)
-        batch.scope = trio.CancelScope()
         self._nursery.start_soon(self._run, batch)
         return batch
 
@@ -282,7 +276,7 @@ class Batches:
         if not batch.calls:
             return
         try:
-            with batch.scope:
+            with trio.CancelScope() as batch.scope:
                 await self.perform(batch)
         except BaseException:
             batch.fail(self._closed(self._writes))

@@ -163,6 +163,17 @@ async def test_a_read_that_a_client_has_cancelled_is_interrupted(tmp_path):
         assert await client.read(Sales.rows) == [("red", 1)]
 
 
+async def test_the_query_of_a_watch_that_a_client_has_cancelled_is_interrupted(tmp_path):
+    """It would keep one of the server's threads."""
+    async with sales(tmp_path) as (_, client):
+        async with trio.open_nursery() as calls:
+            calls.start_soon(client.watch(Sales.count_for_ever).__anext__)
+            await until(lambda: RUNS)
+            calls.cancel_scope.cancel()
+        await until(lambda: len(RUNS) == 2)
+        assert RUNS == ["query", "interrupted"]
+
+
 async def test_a_cancelled_read_is_interrupted_once_the_rest_of_its_batch_is_answered(tmp_path):
     """Only a cancellation looked whether anybody still waited for the batch."""
 

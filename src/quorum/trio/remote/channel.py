@@ -61,9 +61,7 @@ class _Line:
         self.reads: set[int] = set()
         """The reads and upgrades under way, by number. The end would stop their work."""
 
-    async def exchange(
-        self, number: int, pack: Callable[[], bytes], *, is_read: bool = False
-    ) -> Any:
+    async def exchange(self, number: int, pack: Callable[[], bytes]) -> Any:
         """Send a request and return its reply; raise `Unavailable` if it could not be sent."""
         message = pack()
         if self.connection is not None and self.connection.buffered:
@@ -76,7 +74,7 @@ class _Line:
         try:
             return await waiter.wait()
         except trio.Cancelled:
-            if is_read and self.connection is not None:  # or it would keep a thread of the server
+            if number in self.reads and self.connection is not None:  # frees the server's thread
                 self.connection.send((protocol.pack(0, "cancel", number),))
             raise
         finally:
@@ -186,8 +184,7 @@ class Channel:
             line.reads.add(number)
         try:
             with trio.fail_at(deadline):
-                reply = await line.exchange(number, pack, is_read=fields[0] == "read")
-            result = protocol.result_of(reply)
+                result = protocol.result_of(await line.exchange(number, pack))
         except Overloaded:
             raise  # the other servers would say the same
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:

@@ -9,7 +9,8 @@ A batch of calls is answered by a list of `[position, answer]`. Some of these ma
 reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
 number, or None if the call was left out and must be repeated alone.
 
-A client that has given up a read sends `[0, "cancel", number]`, and ignores both replies.
+A client that has given up a read, a watch or an upgrade sends `[0, "cancel", number]`, and ignores
+both replies. An upgrade goes on.
 
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
 With it, both ends offer their versions (`quorumkit.versions`). Later releases may add values:

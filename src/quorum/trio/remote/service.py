@@ -87,7 +87,7 @@ class Service:
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
         self._reads: dict[tuple[Connection, int], trio.CancelScope] = {}
-        """The batches of queries under way, by their client and the number of its request."""
+        """The reads and watches under way, by their client and the number of its request."""
         self._slow_answers: dict[bytes, bytes] = {}
         """The answers to the last slow reads, by the ID of the read."""
 
@@ -162,7 +162,8 @@ class Service:
                 return await self._cancel(connection, read)
             case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
                 seconds = protocol.POLL_SECONDS if wait else 0.0
-                return await self._watch(query, seen, seconds, read_id)
+                with self._stoppable(connection, number):
+                    return await self._watch(query, seen, seconds, read_id)
             case ["status"]:
                 await server.read_barrier()
                 return server.leader, server.term, self._members()
