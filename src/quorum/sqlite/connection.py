@@ -39,8 +39,9 @@ _SETTERS: Final = (
 )
 _OUTLIVES: Final = "would outlive this call: see what `prepare_connection` may set"
 
-_SEMICOLONS: Final = re.compile(r"""(?s);|'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?\*/""")
-"""Finds the semicolons, and the strings, quoted names and comments in which they do not count."""
+QUOTED: Final = r""""[^"]*"|'[^']*'|`[^`]*`|\[[^\]]*\]"""
+COMMENT: Final = r"--[^\n]*|/\*(?s:.*?)\*/"
+"""Patterns for a string or a quoted name, and for a comment. Neither has SQL in it."""
 
 
 def watched(method: Callable[..., Any]) -> Any:
@@ -282,7 +283,7 @@ def quoted(name: str) -> str:
 def _statements(script: str) -> Iterator[str]:
     """Split a script at the semicolons that end a statement."""
     script, start = f"{script};", 0
-    for found in _SEMICOLONS.finditer(script):
+    for found in re.finditer(f";|{QUOTED}|{COMMENT}", script):
         if found[0] == ";" and sqlite3.complete_statement(script[start : found.end()]):
             yield script[start : found.end()]
             start = found.end()

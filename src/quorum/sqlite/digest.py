@@ -39,7 +39,8 @@ def content(reader: Reader, opened: AbstractContextManager[Any]) -> Iterator[byt
     """Yield the definitions, and the sum of each table's hashed rows; then close `opened`."""
     with opened:
         reader.row_factory = None
-        rows = reader.run("SELECT name, sql FROM sqlite_schema ORDER BY name, type")
+        reader.text_factory = lambda text: text.decode(errors="backslashreplace")
+        rows = reader.execute("SELECT name, sql FROM sqlite_schema ORDER BY name, type")
         definitions = [(name, _plain(sql)) for name, sql in rows if not _LOCAL.fullmatch(name)]
         rtrees = {name for name, sql in definitions if _RTREE.search(sql)}
         tables = reader.run(TABLES)

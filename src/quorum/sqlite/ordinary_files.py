@@ -111,7 +111,7 @@ def _copy_compactly(file: Path, copy: Path, kind: type[Database]) -> None:
     """Copy the pages first: `VACUUM` of a read-only file renumbers the rows of some tables."""
     pages = copy.with_name("pages")
     with closing(sqlite3.Connection(pages, isolation_level=None)) as db:
-        with closing(sqlite3.Connection(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as source:
+        with closing(_open_source(file)) as source:
             source.execute("BEGIN")  # else `backup` would wait for a lock for ever
             if not source.execute("SELECT 1 FROM sqlite_schema").fetchall():
                 raise sqlite3.NotSupportedError("it has no tables")
@@ -121,6 +121,14 @@ def _copy_compactly(file: Path, copy: Path, kind: type[Database]) -> None:
         db.execute("REINDEX")  # a missing entry would stop all servers when its row is deleted
         db.execute("VACUUM INTO ?", (str(copy),))
     pages.unlink()
+
+
+def _open_source(file: Path) -> sqlite3.Connection:
+    """Open a file so that reading changes nothing, and leaves nothing beside it."""
+    file = file.resolve()
+    # A writer would apply a log that it finds. But only a writer deletes the empty one it creates.
+    has_log = any(Path(f"{file}{suffix}").exists() for suffix in ("-wal", "-journal"))
+    return sqlite3.Connection(f"{file.as_uri()}?mode={'ro' if has_log else 'rw'}", uri=True)
 
 
 def _adopt(path: Path, kind: type[Database]) -> int:

@@ -12,7 +12,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from quorum.machine.local_errors import is_local
-from quorum.sqlite.connection import quoted
+from quorum.sqlite.connection import COMMENT, QUOTED, quoted
 
 ROWID_MAX: Final = 2**63 - 1
 """After this row ID SQLite chooses random ones, or reports a full disk."""
@@ -27,6 +27,25 @@ _CONTENT: Final = re.compile(r"""(?is)\busing\s+fts([45]).*\bcontent\s*=\s*['"`\
 
 _HAS_OPTIONS: Final = "SELECT 1 FROM pragma_table_list(?) WHERE type = 'shadow' AND ncol = 2 AND wr"
 """Has a row if a table holds the options of a full-text index."""
+
+_SHADOW_SUFFIX: Final = re.compile(
+    r"_(?i:data|idx|config|docsize|content|segments|segdir|stat|node|parent|rowid)\b"
+)
+"""Ends the name of a shadow table, in which a full-text index or an R-tree keeps its data."""
+
+_NAME: Final = rf"(?:{QUOTED})+|[\w$\x80-\U0010ffff]+"
+_TARGETS: Final = re.compile(
+    rf"""(?isx) {QUOTED} | \b(?: into | delete\s+from | update(?:\s+or\s+\w+)?
+        | (?:drop|alter)\s+table(?:\s+if\s+exists)? | create\s+(?:temp\w*\s+)?trigger\b.*?\bon
+    )\b (?= \s* (?:(?:{_NAME})\s*\.\s*)? ({_NAME}) )"""
+)
+"""Finds the tables that a statement changes. The authorizer also gets those that a module does."""
+
+_OWNER: Final = """
+    SELECT s.sql FROM sqlite_schema s CROSS JOIN pragma_table_list(?) t
+    WHERE s.name = ? COLLATE NOCASE AND s.type = 'table' AND NOT s.rootpage AND t.type = 'shadow'
+"""
+"""Selects the definition of a virtual table, if the other table is one of its shadow tables."""
 
 _GAP: Final = r"(?:\s|--[^\n]*\n|/\*.*?\*/)+"
 _DEFERRED: Final = re.compile(rf"(?is)(?<!\bnot )\bdeferrable{_GAP}initially{_GAP}deferred\b")
@@ -81,12 +100,22 @@ def last_rowid_query(run: Callable[[str], list[Any]]) -> str:
     return f"SELECT 1 WHERE CASE WHEN 0 THEN 0 {cases} END"
 
 
-def emptied_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:
-    """Return the reason why a full-text index with options in these tables cannot be opened."""
-    for name in sorted(tables):
-        version = f"SELECT 1 FROM {quoted(name)} WHERE k = 'version'"  # noqa: S608 - quoted
-        if run(_HAS_OPTIONS, name) and not run(version):
-            return f"{name} belongs to a full-text index: delete rows only from the index itself"
+def possible_shadow_targets(sql: str) -> list[str]:
+    """Return the tables that a statement changes, and whose names end like a shadow table's."""
+    if not _SHADOW_SUFFIX.search(sql):
+        return []
+    names = filter(_SHADOW_SUFFIX.search, _TARGETS.findall(without_comments(sql)))
+    return [it[1:-1].replace(it[-1] * 2, it[-1]) if it[0] in "\"'`[" else it for it in names]
+
+
+def shadow_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:
+    """Return the reason why these tables must not change: only a restart would notice it."""
+    for name in tables:
+        owner, _, suffix = name.rpartition("_")
+        for (sql,) in run(_OWNER, name, owner):
+            # SQLite also takes the application's own `f_content` for a shadow table of `f`.
+            if suffix.lower() != "content" or not re.search(r"(?i)\bcontent\s*=", sql):
+                return f"{name} belongs to the virtual table {owner}: change or drop only {owner}"
     return ""
 
 
@@ -165,8 +194,7 @@ def without_texts(sql: str) -> str:
 
 def without_comments(sql: str) -> str:
     """Return SQL without its comments."""
-    quotes = r"""("[^"]*"|'[^']*'|`[^`]*`|\[[^\]]*\])"""
-    return re.sub(rf"(?s){quotes}|--[^\n]*|/\*.*?\*/", lambda it: it[1] or " ", sql)
+    return re.sub(f"({QUOTED})|{COMMENT}", lambda it: it[1] or " ", sql)
 
 
 def dangling_problem(run: Callable[[str], list[Any]]) -> str:

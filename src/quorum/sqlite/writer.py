@@ -44,11 +44,12 @@ from quorum.sqlite.rules import (
     Dependents,
     added_functions,
     check_foreign_keys,
-    emptied_problem,
     index_problem,
     last_rowid_query,
     merge_problem,
+    possible_shadow_targets,
     schema_problem,
+    shadow_problem,
 )
 
 _ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
@@ -97,9 +98,17 @@ class _WriterCursor(Cursor):
         writer: Any = self.connection
         self.steps = 0
         writer.before_statement()
+        if tables := possible_shadow_targets(sql):
+            self._refuse_shadow_tables(tables)
         method(self, sql, parameters)
         writer.after_statement(self)
         return self
+
+    @watched
+    def _refuse_shadow_tables(self, tables: list[str]) -> None:
+        writer: Any = self.connection
+        if problem := shadow_problem(writer.run, tables):
+            raise sqlite3.NotSupportedError(problem)
 
     fetchone = watched(sqlite3.Cursor.fetchone)
     fetchmany = watched(sqlite3.Cursor.fetchmany)
@@ -279,8 +288,6 @@ class Writer(Connection):
             self.must_be_alone = True
             return self.problem or "a ROLLBACK conflict clause or trigger has undone the command"
         self._check_rows()
-        if self._configured:
-            self.problem = self.problem or emptied_problem(self.run, self._configured)
         if self._changes_tables:
             self.problem = self.problem or self.index_problem()
         if self._changes_tables or self._functions.asked_for_now:

@@ -29,6 +29,12 @@ class Looping(Shop):
         for _ in self.db.execute(rows):
             self.run(statements)
 
+    @command
+    def damage(self, statements: list[str]) -> None:
+        """Run statements with a cursor that may change shadow tables."""
+        for each in statements:
+            sqlite3.Cursor(self.db).execute(each)
+
 
 def outcomes(*commands: bytes) -> list[Any]:
     """Return the results, which are equal for one run and for a restart after each command."""
@@ -60,14 +66,15 @@ def test_changing_an_rtree_while_reading_it_fails_only_the_command():
 def test_a_damaged_full_text_index_fails_alike_after_a_restart():
     """A connection that has used the index before remembers some of it."""
     create = run("CREATE VIRTUAL TABLE f USING fts5(a)", "INSERT INTO f VALUES ('a')")
-    results = outcomes(create, run("DELETE FROM f_data"), run("SELECT * FROM f('a')"))
+    damage = encode(Looping.damage, ["DELETE FROM f_data"])
+    results = outcomes(create, damage, run("SELECT * FROM f('a')"))
     assert isinstance(results[2], Failed)
 
 
 def test_a_full_text_index_that_cannot_save_its_changes_fails_only_the_command():
     """It writes them when the command has ended."""
     create = run("CREATE VIRTUAL TABLE f USING fts5(a)")
-    damage = run("INSERT INTO f VALUES ('a')", "DELETE FROM f_data")
+    damage = encode(Looping.damage, ["INSERT INTO f VALUES ('a')", "DELETE FROM f_data"])
     results = outcomes(create, damage, run("INSERT INTO f VALUES ('a')"), run(ADD("a")))
     assert [False, True, False, False] == [isinstance(each, Failed) for each in results]
 
@@ -154,19 +161,62 @@ def test_a_full_text_index_cannot_be_told_to_keep_all_segments(rows):
     create = run("CREATE VIRTUAL TABLE f USING fts5(a)", option("automerge", 0))
     fill = [f"INSERT INTO f (rowid, a) VALUES ({-row}, 'a')" for row in range(rows)]
     high, low = run(option("crisismerge", 5000), *fill), run(option("crisismerge", 100), *fill)
-    direct = run("UPDATE f_config SET v = 5000 WHERE k = 'crisismerge'")
+    direct = encode(Looping.damage, ["UPDATE f_config SET v = 5000 WHERE k = 'crisismerge'"])
     _, refused, accepted, *others = outcomes(create, high, low, direct, direct)
     assert all("must be at most 100" in each.reason for each in (refused, *others))
     assert not isinstance(accepted, Failed)
 
 
-def test_a_command_that_empties_all_tables_cannot_break_a_full_text_index():
+INDEXES = (
+    "CREATE VIRTUAL TABLE f USING fts5(a)",
+    "CREATE VIRTUAL TABLE r USING rtree(id, a, b)",
+    'CREATE VIRTUAL TABLE "o""ld" USING fts4(a)',
+)
+WRITES = ("INSERT INTO f VALUES ('a')", "INSERT INTO r VALUES (NULL, 1, 2)")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "DELETE FROM f_config",
+        "DELETE FROM f_data",
+        "DELETE FROM f_content",
+        "delete/* it's */from main . [R_NODE]",
+        'DELETE FROM"o""ld_segdir"',
+        "DROP TABLE IF EXISTS 'f_data'",
+        "ALTER TABLE `f_idx` RENAME TO other",
+        "WITH n AS (SELECT 1) UPDATE OR IGNORE r_rowid SET nodeno = 7",
+        "REPLACE INTO f_docsize VALUES (1, '')",
+        f"{TRIGGER} BEGIN DELETE FROM f_data; END",
+        f"CREATE TRIGGER g AFTER UPDATE ON f_data BEGIN {ADD('a')}; END",
+    ],
+)
+def test_a_command_cannot_change_a_shadow_table(change):
     """Only a server that had not restarted since could still write the index."""
-    create, empty = run("CREATE VIRTUAL TABLE f USING fts5(a)"), run("DELETE FROM f_config")
-    write, drop = run("INSERT INTO f VALUES ('a')"), run("DROP TABLE f")
-    _, *refused, written, dropped = outcomes(create, empty, empty, write, drop)
-    assert all("belongs to a full-text index" in each.reason for each in refused)
-    assert not any(isinstance(each, Failed) for each in (written, dropped))
+    at_once, create, write = run(*INDEXES, change), run(*INDEXES, *WRITES), run(*WRITES)
+    first, _, second, written = outcomes(at_once, create, run(change), write)
+    assert all("belongs to the virtual table" in each.reason for each in (first, second))
+    assert not isinstance(written, Failed)
+
+
+def test_what_only_looks_like_a_change_of_a_shadow_table_is_allowed():
+    """Also on a new connection, where the modules prepare their own statements again."""
+    allowed = [
+        "INSERT INTO f SELECT 'DELETE FROM f_data' FROM f_content LIMIT 1 -- DROP TABLE f_idx",
+        "CREATE TABLE IF NOT EXISTS 'f_data' (id)",
+        "CREATE TABLE r_data (r_rowid)",
+        "INSERT INTO r_data SELECT id FROM r JOIN r_data d ON d.r_rowid = id",
+        "CREATE TABLE e_content (a)",
+        "CREATE VIRTUAL TABLE e USING fts5(a, content = 'e_content')",
+        "INSERT INTO e_content VALUES ('a')",
+        "INSERT INTO e (e) VALUES ('rebuild')",
+        "DROP TABLE e",
+        "DELETE FROM e_content",
+        "ALTER TABLE f RENAME TO g",
+        "DROP TABLE IF EXISTS f_data",
+    ]
+    results = outcomes(run(*INDEXES, *WRITES), *map(run, allowed))
+    assert not any(isinstance(each, Failed) for each in results)
 
 
 def test_a_script_is_not_read_again_for_each_semicolon_in_a_string(monkeypatch):

@@ -384,3 +384,25 @@ def test_no_file_is_exported_beside_the_log_of_an_earlier_one(tmp_path, suffix):
     (tmp_path / f"out{suffix}").touch()
     with pytest.raises(FileExistsError, match=f"out{suffix} exists"):
         export_file(tmp_path / "backup", tmp_path / "out")
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_an_import_leaves_a_file_in_wal_mode_as_it_was(tmp_path, has_log):
+    """A read-only connection leaves a new log behind, and any other one applies an old log."""
+    (folder := tmp_path / "source").mkdir()
+    with closing(sqlite3.connect(ordinary(tmp_path / "app", "PRAGMA journal_mode = WAL"))) as db:
+        db.executescript(ADD("a"))
+        for name in ("app", "app-wal") if has_log else ("app",):
+            (folder / name).write_bytes((tmp_path / name).read_bytes())
+    before = {path: path.read_bytes() for path in folder.iterdir()}
+    import_file(folder / "app", tmp_path / "backup")
+    assert before == {path: path.read_bytes() for path in (before if has_log else folder.iterdir())}
+
+
+def test_replicas_are_compared_with_a_view_that_is_not_in_utf_8(tmp_path):
+    """Other programs may have written it."""
+    script = """
+        CREATE VIEW v AS SELECT '?'; PRAGMA writable_schema = ON;
+        UPDATE sqlite_schema SET sql = replace(sql, '?', x'e9') WHERE name = 'v'
+    """
+    assert imported(ordinary(tmp_path / "app.sqlite", script)).state_digest()
