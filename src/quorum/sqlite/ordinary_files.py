@@ -59,7 +59,8 @@ def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Dat
             why = _UNFINISHED if code == sqlite3.SQLITE_READONLY_ROLLBACK else error
             raise ConfigError(f"{file} cannot be imported, nothing was written: {why}") from error
         mark = SnapshotMark(index=1, term=1, members=Members(voters=("imported",)), version=version)
-        draft = Draft(RealDisk(), backup.with_name(f"{backup.name}.new"), mark, sync=True)
+        unfinished = copy.parent.with_suffix(".new")  # a random name, which the source cannot have
+        draft = Draft(RealDisk(), unfinished, mark, sync=True)
         try:
             with copy.open("rb") as source:
                 while chunk := source.read(CHUNK_BYTES):

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import lru_cache
 from itertools import accumulate
 from typing import Any, Final
 
@@ -28,24 +29,35 @@ _CONTENT: Final = re.compile(r"""(?is)\busing\s+fts([45]).*\bcontent\s*=\s*['"`\
 _HAS_OPTIONS: Final = "SELECT 1 FROM pragma_table_list(?) WHERE type = 'shadow' AND ncol = 2 AND wr"
 """Has a row if a table holds the options of a full-text index."""
 
-_SHADOW_SUFFIX: Final = re.compile(
-    r"_(?i:data|idx|config|docsize|content|segments|segdir|stat|node|parent|rowid)\b"
-)
-"""Ends the name of a shadow table, in which a full-text index or an R-tree keeps its data."""
+_SHADOWS: Final = {
+    "fts5": "data|idx|config|docsize|content",
+    "fts[34]": "segments|segdir|stat|docsize|content",
+    "rtree|rtree_i32|geopoly": "node|parent|rowid",
+}
+"""Patterns for modules, and for the suffixes of the shadow tables in which they keep their data.
+
+SQLite's own mark on such a table outlasts its virtual table until a restart, so it is not used.
+"""
+
+_SHADOW_SUFFIX: Final = re.compile(rf"_(?i:{'|'.join(_SHADOWS.values())})\b")
 
 _NAME: Final = rf"(?:{QUOTED})+|[\w$\x80-\U0010ffff]+"
 _TARGETS: Final = re.compile(
     rf"""(?isx) {QUOTED} | \b(?: into | delete\s+from | update(?:\s+or\s+\w+)?
-        | (?:drop|alter)\s+table(?:\s+if\s+exists)? | create\s+(?:temp\w*\s+)?trigger\b.*?\bon
+        | (?:drop|alter)\s+table(?:\s+if\s+exists)?
+        | create\s+(?:temp\w*\s+)?trigger\b(?>{QUOTED}|.)*?\bon
     )\b (?= \s* (?:(?:{_NAME})\s*\.\s*)? ({_NAME}) )"""
 )
 """Finds the tables that a statement changes. The authorizer also gets those that a module does."""
 
 _OWNER: Final = """
-    SELECT s.sql FROM sqlite_schema s CROSS JOIN pragma_table_list(?) t
-    WHERE s.name = ? COLLATE NOCASE AND s.type = 'table' AND NOT s.rootpage AND t.type = 'shadow'
+    SELECT s.sql FROM sqlite_schema s CROSS JOIN sqlite_schema t
+    WHERE s.name = ? COLLATE NOCASE AND s.type = 'table' AND NOT s.rootpage
+        AND t.name = ? COLLATE NOCASE AND t.type = 'table' AND t.rootpage
 """
-"""Selects the definition of a virtual table, if the other table is one of its shadow tables."""
+"""Selects the definition of a virtual table, if the other table exists."""
+
+_MODULE: Final = re.compile(rf"(?i)CREATE VIRTUAL TABLE\s+(?:{_NAME})\s*using\W+(\w+)")
 
 _GAP: Final = r"(?:\s|--[^\n]*\n|/\*.*?\*/)+"
 _DEFERRED: Final = re.compile(rf"(?is)(?<!\bnot )\bdeferrable{_GAP}initially{_GAP}deferred\b")
@@ -100,10 +112,11 @@ def last_rowid_query(run: Callable[[str], list[Any]]) -> str:
     return f"SELECT 1 WHERE CASE WHEN 0 THEN 0 {cases} END"
 
 
-def possible_shadow_targets(sql: str) -> list[str]:
+@lru_cache(maxsize=128)  # as many statements as a connection of `sqlite3` keeps
+def possible_shadow_targets(sql: str) -> Sequence[str]:
     """Return the tables that a statement changes, and whose names end like a shadow table's."""
     if not _SHADOW_SUFFIX.search(sql):
-        return []
+        return ()
     names = filter(_SHADOW_SUFFIX.search, _TARGETS.findall(without_comments(sql)))
     return [it[1:-1].replace(it[-1] * 2, it[-1]) if it[0] in "\"'`[" else it for it in names]
 
@@ -112,11 +125,17 @@ def shadow_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:
     """Return the reason why these tables must not change: only a restart would notice it."""
     for name in tables:
         owner, _, suffix = name.rpartition("_")
-        for (sql,) in run(_OWNER, name, owner):
-            # SQLite also takes the application's own `f_content` for a shadow table of `f`.
-            if suffix.lower() != "content" or not re.search(r"(?i)\bcontent\s*=", sql):
+        for (sql,) in run(_OWNER, owner, name):
+            if _has_shadow(without_comments(sql), suffix.lower()):
                 return f"{name} belongs to the virtual table {owner}: change or drop only {owner}"
     return ""
+
+
+def _has_shadow(definition: str, suffix: str) -> bool:
+    if suffix == "content" and re.search(r"(?i)\bcontent\s*=", definition):
+        return False  # the application's own `f_content` may have the content of `f`
+    module = found[1].lower() if (found := _MODULE.match(definition)) else ""
+    return any(re.fullmatch(m, module) and re.fullmatch(s, suffix) for m, s in _SHADOWS.items())
 
 
 def merge_problem(run: Callable[..., list[Any]], tables: Iterable[str]) -> str:

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import gc
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -105,7 +105,7 @@ class _WriterCursor(Cursor):
         return self
 
     @watched
-    def _refuse_shadow_tables(self, tables: list[str]) -> None:
+    def _refuse_shadow_tables(self, tables: Iterable[str]) -> None:
         writer: Any = self.connection
         if problem := shadow_problem(writer.run, tables):
             raise sqlite3.NotSupportedError(problem)

@@ -188,7 +188,7 @@ WRITES = ("INSERT INTO f VALUES ('a')", "INSERT INTO r VALUES (NULL, 1, 2)")
         "WITH n AS (SELECT 1) UPDATE OR IGNORE r_rowid SET nodeno = 7",
         "REPLACE INTO f_docsize VALUES (1, '')",
         f"{TRIGGER} BEGIN DELETE FROM f_data; END",
-        f"CREATE TRIGGER g AFTER UPDATE ON f_data BEGIN {ADD('a')}; END",
+        f"CREATE TRIGGER [on update] AFTER UPDATE ON f_data BEGIN {ADD('a')}; END",
     ],
 )
 def test_a_command_cannot_change_a_shadow_table(change):
@@ -217,6 +217,28 @@ def test_what_only_looks_like_a_change_of_a_shadow_table_is_allowed():
     ]
     results = outcomes(run(*INDEXES, *WRITES), *map(run, allowed))
     assert not any(isinstance(each, Failed) for each in results)
+
+
+def test_a_table_is_no_shadow_table_because_it_once_looked_like_one():
+    """SQLite keeps that mark until a restart, so only some servers refused the write."""
+    create = run("CREATE TABLE e_content (a)", "CREATE VIRTUAL TABLE e USING fts5(a, content = '')")
+    replace = run("DROP TABLE e", "CREATE VIRTUAL TABLE e USING rtree(id, a, b)")
+    results = outcomes(create, replace, run("INSERT INTO e_content VALUES (1)"))
+    assert not any(isinstance(each, Failed) for each in results)
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "IF NOT EXISTS main . f /* using rtree */ using\nFTS5 (a /* no content = here */)",
+        '"f"USING"fts4"(a)',
+        "F USING fts3",
+    ],
+)
+def test_a_shadow_table_is_known_however_its_index_was_defined(definition):
+    """The definition tells which module it has."""
+    _, refused = outcomes(run(f"CREATE VIRTUAL TABLE {definition}"), run("DELETE FROM f_content"))
+    assert "belongs to the virtual table" in refused.reason
 
 
 def test_a_script_is_not_read_again_for_each_semicolon_in_a_string(monkeypatch):

@@ -399,6 +399,14 @@ def test_an_import_leaves_a_file_in_wal_mode_as_it_was(tmp_path, has_log):
     assert before == {path: path.read_bytes() for path in (before if has_log else folder.iterdir())}
 
 
+def test_an_import_keeps_a_source_that_is_named_like_an_unfinished_backup(tmp_path):
+    """It was overwritten, and renamed."""
+    before = ordinary(tmp_path / "app.new", ADD("a")).read_bytes()
+    import_file(tmp_path / "app.new", tmp_path / "app")
+    assert (tmp_path / "app.new").read_bytes() == before
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["app", "app.new"]
+
+
 def test_replicas_are_compared_with_a_view_that_is_not_in_utf_8(tmp_path):
     """Other programs may have written it."""
     script = """
