@@ -149,6 +149,9 @@ def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys
         path.write_text(text)
         assert cli.main(["validate", str(path)]) == bool(error)
         assert error in capsys.readouterr().err
+    path.write_text(f"{witness}# Zürich", encoding="latin-1")
+    assert cli.main(["validate", str(path)]) == 1
+    assert "not valid YAML" in capsys.readouterr().err
 
 
 def test_validation_refuses_a_stale_module_and_raft_in_the_database(tmp_path, monkeypatch, capsys):
@@ -174,6 +177,17 @@ def test_validation_refuses_a_stale_module_and_raft_in_the_database(tmp_path, mo
     assert not error("data-raft")
     for directory in ("data", "data/raft", "in/raft", "data/out/raft"):
         assert "inside postgresql.data_dir" in error(directory)
+
+
+def test_validation_reads_a_directory_and_variables_as_patroni_does(tmp_path, monkeypatch):
+    """The name may come from `PATRONI_NAME`."""
+    monkeypatch.setattr(cli, "_is_installed", lambda: True)
+    monkeypatch.setattr(validator.Schema, "__call__", lambda *_: [])  # it needs PostgreSQL
+    (tmp_path / "1.yml").write_text("scope: s\npostgresql: {data_dir: data}")
+    (tmp_path / "2.yml").write_text("quorum: {directory: raft, members: {a: '127.0.0.1:1'}}")
+    assert cli.main(["validate", str(tmp_path)]) == 1
+    monkeypatch.setenv("PATRONI_NAME", "a")
+    assert cli.main(["validate", str(tmp_path)]) == 0
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 import trio
-from attrs import define, frozen
+from attrs import define, field, frozen
 
 from catalog.errors import Indeterminate, SessionLost, Unavailable
 from catalog.node.feature import Feature, check_features
@@ -98,6 +98,7 @@ def simulate(
             await run.finish(patience=FINISH_SECONDS)
             await trio.sleep_until(calm)
             await cluster.settle()
+            commands.stop_observing()
             if outcome and (error := await objection(outcome, await cluster.leader())):
                 run.fail(f"Outcome: {describe(error)}", error)
 
@@ -116,6 +117,7 @@ class _Commands:
 
     any_succeeded: bool = False
     last_refusal: str = ""
+    _observed: list[RunningNode] = field(factory=list)
 
     def observe(self, node: RunningNode) -> None:
         """Note the outcomes of a node's commands. Its own writes do not pass through `ask`."""
@@ -123,13 +125,18 @@ class _Commands:
 
         async def observed(request: Any) -> Any:
             answer = await ask(request)
-            if isinstance(request, Write):
+            if isinstance(request, Write) and node in self._observed:
                 self.any_succeeded |= any(one.ok for one in (answer, *answer.parts))
                 if not answer.ok:
                     self.last_refusal = f"{answer.refusal}: {answer.detail}"
             return answer
 
         node.ask = observed  # type: ignore[method-assign]
+        self._observed.append(node)
+
+    def stop_observing(self) -> None:
+        """Ignore further commands on the present nodes: they come from the outcome."""
+        self._observed.clear()
 
 
 @frozen

@@ -126,7 +126,7 @@ def test_a_faulty_query_fails_the_run_with_its_own_error(monkeypatch):
 
 @pytest.mark.parametrize("also", [None, Increment()])
 def test_a_simulation_warns_if_all_commands_are_refused(monkeypatch, also):
-    """One that succeeds is enough. Warnings are errors in these tests."""
+    """One of a workload that succeeds is enough. Warnings are errors in these tests."""
 
     def refuse(_self, _db):
         raise Refuse("conflict", "it is taken")
@@ -136,9 +136,12 @@ def test_a_simulation_warns_if_all_commands_are_refused(monkeypatch, also):
             await node.do(Divide(1))
         await (node.do(also) if also else node.read(GetTotal()))
 
+    async def write(node):
+        await node.do(Increment())
+
     monkeypatch.setattr(Divide, "apply", refuse)
     with nullcontext() if also else pytest.warns(UserWarning, match="no command succ.*is taken"):
-        simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=1)
+        simulate(COUNTER, workload=work, outcome=write, seeds=[4], seconds=1, servers=1, clients=1)
 
 
 def test_a_negative_number_of_clients_is_refused():

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import io
 import json
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 import trio
 
+from catalog.features.acl.requests import ChangeAccess
+from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
+from catalog.features.acl.values import AccessRole, Identity, Policy, Token
 from catalog_agent.cli import main
 from catalog_agent.cli.connection import TOKEN_VARIABLE
 
@@ -92,11 +97,46 @@ async def test_an_empty_name_selects_no_role_policy_or_token(run, tmp_path):
 
     assert before == [await run("acl", kind, "--json") for kind in ("roles", "policies", "tokens")]
     assert [2, 2, 2] == [status for status, _, _ in done]
+    assert 2 == (await run("acl", "explain", "key", "write", "a", "--accessor", ""))[0]
 
 
-async def test_an_agent_gets_a_token_of_its_own(run, agent):
-    """The token serves callers that present none, and an empty text removes it."""
+async def test_a_change_keeps_the_restriction_to_data_centres(run, agent, tmp_path, monkeypatch):
+    """Consul's clients and `import-consul` set it. The command has no flag to repeat it."""
+    web = (Identity("service", "web", ("elsewhere",)),)
+    token = Token(str(uuid4()), str(uuid4()), policies=("ops",), roles=("team",), identities=web)
+    for command in (
+        SetPolicy(Policy(str(uuid4()), "ops", "", "for operators", ("elsewhere",))),
+        SetRole(AccessRole(str(uuid4()), "team", identities=web)),
+        SetToken(token),
+    ):
+        (await agent.with_token("root").ask(ChangeAccess(command))).result()
+    rules = tmp_path / "ops.hcl"
+    rules.write_text('service "web" { policy = "write" }')
+    grants = ("--policy", "ops", "--service", "web")
+
+    assert 0 == (await run("acl", "set-policy", "ops", rules))[0]
+    assert 0 == (await run("acl", "set-role", "team", *grants))[0]
+    assert 0 == (await run("acl", "update", token.accessor, "--role", "team", *grants))[0]
+
+    assert "for operators" in (await run("acl", "policies"))[1]
+    monkeypatch.setenv(TOKEN_VARIABLE, token.secret)
+    assert "does not permit" in (await run("acl", "explain", "service", "write", "web"))[2]
+
+
+async def test_a_new_description_takes_no_rights_from_a_token(run):
+    """An update without any flag does."""
+    accessor = json.loads((await run("acl", "create", "--service", "web", "--json"))[1])["accessor"]
+    assert 2 == (await run("acl", "update", accessor, "--description", "new"))[0]
+    assert "service web" in (await run("acl", "tokens"))[1]
+    assert 0 == (await run("acl", "update", accessor))[0]
+    assert "service web" not in (await run("acl", "tokens"))[1]
+
+
+async def test_an_agent_gets_a_token_of_its_own(run, agent, monkeypatch):
+    """The token serves callers that present none, and an empty argument removes it."""
     assert 0 == (await run("acl", "agent-token", "default", "root"))[0]
+    monkeypatch.setattr("sys.stdin", io.StringIO())
+    assert 2 == (await run("acl", "agent-token", "default", "-"))[0]
     await agent.put("a", b"")
     assert 0 == (await run("acl", "agent-token", "default", ""))[0]
 

@@ -106,12 +106,12 @@ async def test_a_snapshot_is_saved_inspected_and_restored(
     """Later writes are gone after the restore; a damaged file changes nothing."""
     path = tmp_path / "saved"
     await agent.put("before", b"1")
-    assert (await run("snapshot", "save", path))[0] == 0
+    assert json.loads((await run("snapshot", "save", path, "--json"))[1])["index"]
     await agent.put("after", b"2")
     facts = json.loads((await run("snapshot", "inspect", path, "--json"))[1])
     assert ("default", version("quorumkit")) == (facts["cluster"], facts["version"])
     assert (1, True) == (facts["keys"], facts["saved"].endswith("+00:00"))
-    assert (await run("snapshot", "restore", path))[0] == 0
+    assert json.loads((await run("snapshot", "restore", path, "--json"))[1])["index"]
     assert ("before",) == await agent.keys()
     path.write_bytes(path.read_bytes()[:-1])
     for verb in ("inspect", "restore"):
@@ -157,7 +157,8 @@ async def test_force_leave_accepts_left_members_and_refuses_live_ones(
 
 async def test_an_agent_leaves_on_request(run: Run, agent: Agent) -> None:
     """The agent answers the request and leaves."""
-    assert 0 == (await run("leave"))[0]
+    status, out, _ = await run("leave", "--json")
+    assert (status, list(json.loads(out))) == (0, ["agent"])
     with trio.fail_after(LIMIT_SECONDS):
         await agent.left.wait()
 

@@ -34,6 +34,9 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
     assert {0o600} == {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.key")}
     for line in ("user ca", "user server.dc1.catalog", "user a --host server.dc1.catalog", "user"):
         assert 2 == create(line)
+    for flag in ("--host a:8501", "--host a,b", "--datacenter eu.west"):
+        assert 2 == create(f"client c1 {flag}")
+    assert 0 == create("client c1 --host fd00::1")
     create("client c1 --datacenter dc2")
     with pytest.raises(ConfigError, match=r"lacks the names client\.dc1\.catalog"):
         config.trust()
@@ -60,6 +63,17 @@ def test_the_command_finds_the_local_agent(tmp_path, monkeypatch):
     assert ("b:2", None) == found("--config", str(tmp_path / "s2.toml"))
     monkeypatch.setenv("CATALOG_CONFIG", str(tmp_path / "s1.toml"))
     assert ("d:4", Path("/ca")) == found("--agent", "d:4")
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["leave", "reload", "join a:1", "maint --enable", "services drain a", "acl agent-token dns a"],
+)
+def test_a_command_that_changes_an_agent_takes_one_address(line, monkeypatch, capsys):
+    """Otherwise each repetition of `leave` would take the next agent out of the cluster."""
+    monkeypatch.setenv("CATALOG_AGENT", "127.0.0.1:1,127.0.0.1:2")
+    assert 2 == main(line.split())
+    assert "choose one with --agent" in capsys.readouterr().err
 
 
 def test_a_query_does_not_import_the_servers(unused_address):

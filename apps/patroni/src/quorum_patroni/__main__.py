@@ -63,9 +63,13 @@ def _is_installed() -> bool:
 
 def _load(path: Path) -> Settings:
     try:
-        found = yaml.safe_load(path.read_text())
+        found = yaml.safe_load(path.read_bytes())
     except yaml.YAMLError as error:
         raise ConfigError(f"{path} is not valid YAML: {error}") from None
+    return _settings(found, path)
+
+
+def _settings(found: object, path: Path) -> Settings:
     match found:
         case {"scope": scope, "name": name, "quorum": dict(section)}:
             return server_settings(section | {"scope": scope, "name": name})
@@ -84,11 +88,12 @@ def _validate(path: Path) -> None:
         ) from None
 
     def problems(found: dict[str, Any]) -> list[str]:
-        if "postgresql" not in found:  # a witness
+        if "postgresql" not in found:  # a witness, which reads only one file and no variables
+            _load(path)
             return []
+        settings = _settings(found, path)
         return list(validator.schema(found)) or list(_problems_of_node(settings, found))
 
-    settings = _load(path)
     rules = validator.schema.validator.items()  # the rules refer to this global object
     validator.schema.validator = {k: v for k, v in rules if not isinstance(v, validator.Case)}
     validator.populate_validate_params(ignore_listen_port=True)
@@ -96,6 +101,8 @@ def _validate(path: Path) -> None:
         config.Config(str(path), validator=problems)
     except exceptions.ConfigParseError as error:
         raise ConfigError(f"{path}: {error.value}") from None
+    except (yaml.YAMLError, UnicodeDecodeError) as error:
+        raise ConfigError(f"{path} is not valid YAML: {error}") from None
 
 
 def _problems_of_node(settings: Settings, found: dict[str, Any]) -> Iterator[str]:

@@ -49,7 +49,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Input, Name, Names, duration
-from catalog_agent.exit_status import Failure, sentence
+from catalog_agent.exit_status import USAGE, Failure, sentence
 
 acl = App(
     name="acl",
@@ -73,9 +73,9 @@ class Grants:
     """The flags that give policies and identities to a token or a role.
 
     Args:
-        policy: Add a policy.
-        service: Add a service identity: register this service, read all services and nodes.
-        node: Add a node identity, for the agent with this name.
+        policy: A policy; it may be repeated.
+        service: A service identity: register this service, read all services and nodes.
+        node: A node identity, for the agent with this name.
         description: A text for people.
 
     """
@@ -85,11 +85,14 @@ class Grants:
     node: Names = ()
     description: str = ""
 
-    @property
-    def identities(self) -> tuple[Identity, ...]:
-        """The service and node identities."""
-        services = (Identity("service", name) for name in self.service)
-        return (*services, *(Identity("node", name) for name in self.node))
+    def identities(self, before: tuple[Identity, ...] = ()) -> tuple[Identity, ...]:
+        """Return the identities. Those of `before` keep their data centres, which have no flag."""
+        found: list[Identity] = []
+        for kind, names in (("service", self.service), ("node", self.node)):
+            for name in names:
+                same = [one for one in before if (one.kind, one.name) == (kind, name)]
+                found += same or [Identity(kind, name)]
+        return tuple(found)
 
 
 NO_GRANTS: Final = Grants()
@@ -154,7 +157,7 @@ async def create(
     """Create a token and print its secret.
 
     Args:
-        role: Add a role.
+        role: A role; it may be repeated.
         ttl: The time after which the token expires.
         output: Write the secret to this new, private file.
 
@@ -165,7 +168,7 @@ async def create(
         grants.description,
         policies=grants.policy,
         roles=role,
-        identities=grants.identities,
+        identities=grants.identities(),
         expires=None if ttl is None else time.time() + ttl,
         created=time.time(),
     )
@@ -183,7 +186,7 @@ async def update(
 
     Args:
         accessor: The token's accessor ID, or 'anonymous'.
-        role: Add a role.
+        role: A role; it may be repeated.
 
     """
     accessor = ANONYMOUS.accessor if accessor == "anonymous" else accessor
@@ -195,8 +198,14 @@ async def update(
             description=grants.description or old.description,
             policies=grants.policy,
             roles=role,
-            identities=grants.identities,
+            identities=grants.identities(old.identities),
         )
+        if grants.description and _has_grants(old) and not _has_grants(new):
+            raise Failure(
+                "--description alone would take all rights from the token; nothing was changed: "
+                "repeat its policies, roles and identities, or remove them without --description",
+                USAGE,
+            )
         await _change(client, SetToken(new, cas=old.modify_index or None))
 
 
@@ -225,18 +234,19 @@ async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
 async def set_policy(
     name: Name, file: Path, /, *, description: str = "", via: Local = LOCAL
 ) -> None:
-    """Create a policy, or replace the one with its name.
+    """Create a policy, or replace its rules; a restriction to data centres stays.
 
     Args:
         file: The policy's rules, in HCL or JSON.
-        description: A text for people.
+        description: A text for people. Default: the present one.
 
     """
     text = await trio.Path(file).read_text(encoding="utf-8")
     async with via.connect() as client:
         known = (await client.ask(Policies(name))).value
-        policy_id = known[0].id if known else str(uuid4())
-        await _change(client, SetPolicy(Policy(policy_id, name, text, description)))
+        old = known[0] if known else Policy(str(uuid4()), name)
+        new = Policy(old.id, name, text, description or old.description, old.datacenters)
+        await _change(client, SetPolicy(new))
 
 
 @acl.command
@@ -265,8 +275,9 @@ async def set_role(name: Name, /, *, grants: Grants = NO_GRANTS, via: Local = LO
     """Create a role, or replace the one with its name."""
     async with via.connect() as client:
         known = (await client.ask(Roles(name))).value
-        role_id = known[0].id if known else str(uuid4())
-        role = AccessRole(role_id, name, grants.description, grants.policy, grants.identities)
+        old = known[0] if known else AccessRole(str(uuid4()), name)
+        identities = grants.identities(old.identities)
+        role = AccessRole(old.id, name, grants.description, grants.policy, identities)
         await _change(client, SetRole(role))
 
 
@@ -292,8 +303,11 @@ async def agent_token(
         secret: '-' reads it from standard input; '' removes it.
 
     """
-    secret = sys.stdin.readline().strip() if secret == "-" else secret  # noqa: S105
-    async with via.connect() as client:
+    if secret == "-":  # noqa: S105
+        secret = sys.stdin.readline().strip()
+        if not secret:  # as from a program that has failed
+            raise Failure("standard input has no secret; the agent keeps its token", USAGE)
+    async with via.connect(one_agent=True) as client:
         await client.ask(SetAgentToken(AgentToken(purpose), secret))
 
 
@@ -304,7 +318,7 @@ async def explain(
     name: str = "",
     /,
     *,
-    accessor: str = "",
+    accessor: Name = "",
     via: Local = LOCAL,
 ) -> None:
     """Show the rules of a token, or which of them allows or denies an access.
@@ -323,6 +337,10 @@ async def explain(
     via.show(attrs.asdict(verdict), verdict.reason)
     if not verdict.allowed:
         raise Failure("the token does not permit it")
+
+
+def _has_grants(token: Token) -> bool:
+    return bool(token.policies or token.roles or token.identities)
 
 
 @contextmanager

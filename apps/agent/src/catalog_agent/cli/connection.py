@@ -24,6 +24,7 @@ from catalog.config import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
+from quorumkit.addresses import address_list
 from quorumkit.errors import first_error
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
@@ -65,16 +66,25 @@ class Local:
     json: bool = False
 
     @asynccontextmanager
-    async def connect(self, *, filtered: bool = False) -> AsyncIterator[catalog.Catalog]:
+    async def connect(
+        self, *, filtered: bool = False, one_agent: bool = False
+    ) -> AsyncIterator[catalog.Catalog]:
         """Connect to the agent until the block ends; raise `Failure` if that is not possible.
 
         Args:
             filtered: access control may leave out parts of the result without an error, so a user
                 without a token gets a hint.
+            one_agent: the command concerns the agent itself, so no other one may take its place.
 
         """
         found = self.located()
         assert found.agent is not None
+        if one_agent and len(address_list(found.agent)) > 1:
+            raise Failure(
+                f"this command concerns one agent, but there are several addresses "
+                f"({found.agent}); nothing was changed: choose one with --agent",
+                USAGE,
+            )
         async with AsyncExitStack() as stack:
             try:
                 token = found.token()

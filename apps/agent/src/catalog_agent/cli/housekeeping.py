@@ -7,15 +7,15 @@ import sys
 from catalog.cluster.requests import ForceLeave, JoinGossip, Leave, Metrics, Reload
 from catalog.wan.requests import ForceLeaveWan, JoinWan
 from catalog_agent.cli.connection import LOCAL, Local
-from catalog_agent.cli.output import print_text, say
 from catalog_agent.cli.parameters import Seeds
 
 
 async def leave(*, via: Local = LOCAL) -> None:
     """Make the agent leave the cluster and exit."""
-    async with via.connect() as client:
+    async with via.connect(one_agent=True) as client:
         await client.ask(Leave())
-    say(f"the agent at {via.located().agent} has left")
+    agent = via.located().agent
+    via.show({"agent": agent}, f"the agent at {agent} has left")
 
 
 async def force_leave(node: str, /, *, wan: bool = False, via: Local = LOCAL) -> None:
@@ -27,7 +27,7 @@ async def force_leave(node: str, /, *, wan: bool = False, via: Local = LOCAL) ->
     """
     async with via.connect() as client:
         await client.ask((ForceLeaveWan if wan else ForceLeave)(node))
-    say(f"{node} is marked as left")
+    via.show({"node": node}, f"{node} is marked as left")
 
 
 async def join(addresses: Seeds, /, *, wan: bool = False, via: Local = LOCAL) -> None:
@@ -37,9 +37,9 @@ async def join(addresses: Seeds, /, *, wan: bool = False, via: Local = LOCAL) ->
         wan: Join servers of other data centres, at their --bind-wan.
 
     """
-    async with via.connect() as client:
+    async with via.connect(one_agent=True) as client:
         count = await client.ask((JoinWan if wan else JoinGossip)(addresses))
-    say(f"{count} of {len(addresses)} answered")
+    via.show({"answered": count}, f"{count} of {len(addresses)} answered")
 
 
 async def metrics(*, via: Local = LOCAL) -> None:
@@ -50,5 +50,6 @@ async def metrics(*, via: Local = LOCAL) -> None:
 
 async def reload(*, via: Local = LOCAL) -> None:
     """Reload the agent's configuration file and certificates."""
-    async with via.connect() as client:
-        print_text(*await client.ask(Reload()))
+    async with via.connect(one_agent=True) as client:
+        lines = await client.ask(Reload())
+    via.show(lines, *lines)

@@ -9,6 +9,7 @@ from typing import Literal
 
 from cyclopts import App
 
+from catalog.config.agent import DATACENTER
 from catalog.config.tls import ROLE_NAME
 from catalog_agent.cli import certificates
 from catalog_agent.cli.app import build_app, version_line
@@ -103,6 +104,11 @@ def create(
     for name in (*names, *host):
         if name in ("", "ca") or "/" in name or ROLE_NAME.fullmatch(name):
             raise Failure(f"{name!r} cannot be used as a name; choose another", USAGE)
+    for name in host:
+        if "," in name or name.count(":") == 1:
+            raise Failure(f"--host takes one host without a port, not {name!r}", USAGE)
+    if not DATACENTER.fullmatch(datacenter):
+        raise Failure(f"{datacenter!r} is not the name of a data centre, such as dc1", USAGE)
     try:
         if role == "ca":
             certificates.create_authority(directory, days or AUTHORITY_DAYS)

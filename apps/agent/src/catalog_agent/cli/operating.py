@@ -53,7 +53,8 @@ async def remove(name: str, /, *, via: Anywhere = ANYWHERE) -> None:
     """Remove a server that will not come back."""
     async with via.connect() as client:
         index = await client.ask(RemovePeer(name))
-    say(f"{name} was removed from the servers at index {index}")
+    text = f"{name} was removed from the servers at index {index}"
+    via.show({"name": name, "index": index}, text)
 
 
 @operator.command
@@ -65,7 +66,8 @@ async def transfer(*, to: str | None = None, via: Anywhere = ANYWHERE) -> None:
 
     """
     async with via.connect() as client:
-        say(f"{await client.ask(TransferLeadership(to))} leads")
+        leader = await client.ask(TransferLeadership(to))
+    via.show({"leader": leader}, f"{leader} leads")
 
 
 @operator.command
@@ -94,7 +96,7 @@ async def save_snapshot(file: Path, /, *, via: Anywhere = ANYWHERE) -> None:
     async with via.connect() as client:
         index = await client.backup(file)
     size = (await trio.Path(file).stat()).st_size
-    say(f"{file}: {size} bytes, up to index {index}")
+    via.show({"bytes": size, "index": index}, f"{file}: {size} bytes, up to index {index}")
 
 
 @snapshot.command(name="restore")
@@ -112,7 +114,7 @@ async def restore_snapshot(file: Path, /, *, yes: bool = False, via: Anywhere = 
             raise Failure("nothing was changed")
     async with via.connect() as client:
         index = await restore(client, await trio.Path(file).read_bytes())
-    say(f"{file} is restored at index {index}")
+    via.show({"index": index}, f"{file} is restored at index {index}")
 
 
 @snapshot.command

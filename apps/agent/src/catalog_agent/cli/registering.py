@@ -87,7 +87,7 @@ async def register(
             described = (service,)
     except (TypeError, ValueError) as error:
         raise Failure(sentence(error), USAGE) from None
-    async with via.connect() as client:
+    async with via.connect(one_agent=True) as client:
         done = [{"id": one.id, "index": await client.register(one)} for one in described]
     via.show(done, *(f"{one['id']} is registered at index {one['index']}" for one in done))
 
@@ -95,21 +95,21 @@ async def register(
 @services.command
 async def deregister(id: str, /, *, via: Local = LOCAL) -> None:
     """Remove a service from the agent."""
-    async with via.connect() as client:
+    async with via.connect(one_agent=True) as client:
         _show_change(via, id, "is deregistered", await client.deregister(id))
 
 
 @services.command
 async def drain(id: str, /, *, via: Local = LOCAL) -> None:
     """Stop sending new clients to a service."""
-    async with via.connect() as client:
+    async with via.connect(one_agent=True) as client:
         _show_change(via, id, "is draining", await client.drain(id))
 
 
 @services.command
 async def undrain(id: str, /, *, via: Local = LOCAL) -> None:
     """Send new clients to a service again."""
-    async with via.connect() as client:
+    async with via.connect(one_agent=True) as client:
         _show_change(via, id, "is no longer draining", await client.drain(id, terminating=False))
 
 
@@ -133,7 +133,7 @@ async def maint(
     at_most_one(enable=enable, disable=disable)
     if reason and not enable and not disable:
         raise Failure("--reason needs --enable; nothing was changed", USAGE)
-    async with via.connect(filtered=True) as client:
+    async with via.connect(filtered=True, one_agent=True) as client:
         if not enable and not disable:
             await _list_maintenance(client, via)
             return
