@@ -20,13 +20,15 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final, TypeVar, overload
 
+from quorum.sqlite.connection import COMMENT, QUOTED
 from quorum.sqlite.sqlalchemy_dialect import Dialect
 from quorum.sqlite.sqlalchemy_order import ordered
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
-    from sqlalchemy import Connection, Engine, NullPool, create_engine, event
+    from sqlalchemy import Connection, Engine, NullPool, create_engine, event, inspect
     from sqlalchemy.dialects import registry
+    from sqlalchemy.exc import SQLAlchemyError
     from sqlalchemy.orm import Session
 
 __all__ = ["open_connection", "open_session"]
@@ -35,8 +37,9 @@ S = TypeVar("S", bound=Session)
 
 
 _ONLY_READS: Final = re.compile(
-    r"(?is)\s*(select|pragma|with(?!.*\b(insert|update|delete|into)\b))\b"
+    r"(?is)\s*(select|values|explain|pragma|with(?!.*\b(insert|update|delete|into)\b))\b"
 )
+_NO_KEYWORDS: Final = re.compile(f"{QUOTED}|{COMMENT}")
 _BEGINS: Final = re.compile(r"(?i)\s*begin\b")
 _numbers: Final = itertools.count()
 _db: Final[ContextVar[sqlite3.Connection]] = ContextVar("db")
@@ -56,7 +59,6 @@ class _Borrowed:
     def __init__(self) -> None:
         self.db: sqlite3.Connection | None = None
         self._empty, self._savepoint = sqlite3.Connection(":memory:"), ""
-        self.close = self._empty.close
 
     def __getattr__(self, name: str) -> Any:
         """Leave all else to `db`, which refuses what would outlive the call."""
@@ -75,9 +77,10 @@ class _Borrowed:
         return self.cursor().executescript(script)
 
     def _prepare(self, sql: str) -> str:
-        if _BEGINS.match(sql):
+        words = _NO_KEYWORDS.sub(" ", sql)
+        if _BEGINS.match(words):
             return ""
-        if self.db and not self._savepoint and not _ONLY_READS.match(sql):
+        if self.db and not self._savepoint and not _ONLY_READS.match(words):
             self._savepoint = f"sqlalchemy_{next(_numbers)}"
             self.db.execute(f"SAVEPOINT {self._savepoint}")
         return sql
@@ -89,6 +92,10 @@ class _Borrowed:
         # These mean that the whole command is undone, and must not hide the reason for that.
         with suppress(sqlite3.OperationalError, sqlite3.NotSupportedError):
             self._end("ROLLBACK TO {0}; RELEASE {0}")
+
+    def close(self) -> None:
+        self.rollback()  # `Session.invalidate` closes without that
+        self._empty.close()
 
     def _end(self, script: str) -> None:
         name, self._savepoint = self._savepoint, ""
@@ -161,12 +168,29 @@ def open_session(db: sqlite3.Connection, kind: type[S]) -> Iterator[S]: ...
 def open_session(db: sqlite3.Connection, kind: type[Session] = Session) -> Iterator[Session]:
     """Yield a session of the ORM for `self.db`. It commits, unless the block raises.
 
+    A commit within the block expires the objects, as with an engine. After the block their columns
+    can be read.
+
     Args:
         db: the connection of a command, a migration or a query.
         kind: the class of the session, such as `sqlmodel.Session`.
 
     """
     kind = ordered(kind)
-    with open_connection(db) as connection, kind(connection, expire_on_commit=False) as session:
+    with open_connection(db) as connection, kind(connection) as session:
         yield session
+        session.flush()
+        _reload_expired(session)
+        session.expire_on_commit = False
         session.commit()
+
+
+def _reload_expired(session: Session) -> None:
+    """Load what a commit has expired, so that a method can return it.
+
+    The garbage collector decides which objects are left, so a failure must not fail the command.
+    """
+    for each in list(session):
+        if inspect(each).expired:
+            with suppress(SQLAlchemyError, ValueError, LookupError, TypeError):
+                session.refresh(each)

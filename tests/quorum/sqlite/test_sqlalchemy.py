@@ -145,11 +145,31 @@ class OrmShop(Shop):
         return item
 
     @command
-    def use_two_sessions(self) -> None:
+    def rename_around_a_commit(self) -> Item:
+        """Change a row behind its object, and then through it."""
+        with open_session(self.db, sqlmodel.Session) as session:
+            session.add_all([item := Item(name="pear"), gone := Item(name="gone")])
+            session.commit()
+            session.execute(sa.text("UPDATE items SET name = 'plum' WHERE id = 1"))
+            session.execute(sa.text("DELETE FROM items WHERE id = :id"), {"id": gone.id})
+            session.commit()
+            item.name += "s"
+            session.commit()
+        return item
+
+    @command
+    def invalidate(self) -> None:
+        """Give up the connection of a session that has written."""
+        with open_session(self.db) as session:
+            session.execute(sa.text(ADD("undone")))
+            session.invalidate()
+
+    @command
+    def use_two_sessions(self, query: str) -> None:
         """Commit in one session, while another one reads and rolls back."""
         with open_session(self.db) as reader, open_session(self.db) as writer:
             for name in ("first", "second"):
-                reader.execute(sa.select(Item)).all()
+                reader.execute(sa.text(query)).all()
                 writer.execute(sa.text(ADD(name)))
                 writer.commit()
                 reader.rollback()
@@ -181,10 +201,30 @@ async def test_a_table_of_sqlmodel_can_be_an_argument(autojump_clock):
         assert (1, "pear") == (item.id, item.name)
 
 
-async def test_a_session_that_only_reads_does_not_undo_the_commits_of_another(autojump_clock):
+async def test_a_commit_expires_the_objects_and_they_can_still_be_returned(autojump_clock):
+    """A stale value would overwrite the newer one."""
+    async with open_cluster(OrmShop) as cluster:
+        item = await cluster.replicas["n1"].do(OrmShop.rename_around_a_commit)
+        assert {"id": 1, "name": "plums"} == item.model_dump()
+
+
+async def test_an_invalidated_session_is_rolled_back(autojump_clock):
+    """With an engine its connection is closed."""
+    async with open_cluster(OrmShop) as cluster:
+        await cluster.replicas["n1"].do(OrmShop.invalidate)
+        assert [[]] * 3 == [each.names() for each in await cluster.settle()]
+
+
+@pytest.mark.parametrize(
+    "query",
+    ["SELECT 1", "-- one\nSELECT 1", "VALUES (1)", "WITH a AS (SELECT 'delete') SELECT * FROM a"],
+)
+async def test_a_session_that_only_reads_does_not_undo_the_commits_of_another(
+    autojump_clock, query
+):
     """With an engine each has its own connection."""
     async with open_cluster(OrmShop) as cluster:
-        await cluster.replicas["n1"].do(OrmShop.use_two_sessions)
+        await cluster.replicas["n1"].do(OrmShop.use_two_sessions, query)
         assert [["first", "second"]] * 3 == [each.names() for each in await cluster.settle()]
 
 
