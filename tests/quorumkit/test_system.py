@@ -84,6 +84,17 @@ def test_macos_syncs_files_and_directories_to_the_drive(monkeypatch, tmp_path):
     assert ["full"] * 3 == syncs
 
 
+def test_a_durable_write_touches_no_other_file_and_leaves_nothing_after_an_error(tmp_path):
+    """The folder may be a user's."""
+    (tmp_path / "record.tmp").write_text("kept")
+    (tmp_path / "folder").mkdir()
+    write_durably(tmp_path / "record", b"data")
+    with pytest.raises((IsADirectoryError, PermissionError)):
+        write_durably(tmp_path / "folder", b"data")
+
+    assert ["folder", "record", "record.tmp"] == sorted(path.name for path in tmp_path.iterdir())
+
+
 def test_macos_uses_fsync_on_a_file_system_without_a_full_sync(monkeypatch, tmp_path):
     """Network file systems are such."""
     syncs = like_macos(monkeypatch, errno.ENOTSUP)

@@ -28,6 +28,7 @@ from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import Draft
 from quorum.trio.backup_file import open_backup
+from quorumkit.durable_files import unfinished_path
 
 _UNFINISHED: Final = "a crash has left a transaction unfinished: read the file once with sqlite3"
 
@@ -59,8 +60,7 @@ def import_file(file: str | Path, backup: str | Path, kind: type[Database] = Dat
             why = _UNFINISHED if code == sqlite3.SQLITE_READONLY_ROLLBACK else error
             raise ConfigError(f"{file} cannot be imported, nothing was written: {why}") from error
         mark = SnapshotMark(index=1, term=1, members=Members(voters=("imported",)), version=version)
-        unfinished = copy.parent.with_suffix(".new")  # a random name, which the source cannot have
-        draft = Draft(RealDisk(), unfinished, mark, sync=True)
+        draft = Draft(RealDisk(), unfinished_path(backup), mark, sync=True)
         try:
             with copy.open("rb") as source:
                 while chunk := source.read(CHUNK_BYTES):

@@ -15,7 +15,7 @@ from quorum.errors import StorageError
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
-from quorumkit.durable_files import check_replaceable
+from quorumkit.durable_files import check_replaceable, unfinished_path
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ async def write_backup(
 
     if disk is None:
         await run(partial(check_replaceable, path))
-    unfinished = path.with_name(f"{path.name}.new")
+    unfinished = unfinished_path(path)
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
     try:
         for offset in range(0, snapshot.size, CHUNK_BYTES):

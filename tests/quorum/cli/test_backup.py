@@ -109,6 +109,18 @@ async def test_a_backup_does_not_replace_a_pipe(tmp_path):
     assert pipe.is_fifo()
 
 
+async def test_backups_touch_no_other_file_and_may_overlap(tmp_path):
+    """All of them used to write `app.new` first."""
+    (tmp_path / "app.new").write_text("kept")
+    async with serve(MemoryStorage(members=ALONE), 0) as app, trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(app.server.backup, tmp_path / "app")
+
+    assert "kept" == (tmp_path / "app.new").read_text()
+    assert ["app", "app.new"] == sorted(path.name for path in tmp_path.iterdir())
+    await restored(tmp_path / "app")
+
+
 async def test_a_restored_generic_object_knows_its_types(tmp_path):
     """They convert the arguments of a client's reads."""
     (port,), file, kind = free_ports(1), tmp_path / "backup", Dict[tuple[int, int], str]
