@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from quorumkit.system import open_file, sync_directory, sync_file
@@ -19,24 +17,6 @@ def check_replaceable(path: Path) -> None:
         )
 
 
-def unfinished_path(path: Path) -> Path:
-    """Return a random name beside a file, so that no user's file and no other writer has it."""
-    return path.with_name(f"{path.name}.{os.urandom(6).hex()}.new")
-
-
-@contextmanager
-def replacing(path: Path) -> Iterator[Path]:
-    """Yield the name for a new file, which then replaces this one. After an error it is removed."""
-    unfinished = unfinished_path(path)
-    try:
-        yield unfinished
-        unfinished.replace(path)
-    except BaseException:
-        with suppress(OSError):
-            unfinished.unlink()
-        raise
-
-
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Replace a file such that after a power cut it is the old one or the new one.
 
@@ -44,12 +24,13 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         OSError: the file is the old one.
 
     """
-    with replacing(path) as unfinished:
-        descriptor = open_file(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
-            sync_file(file.fileno())
+    temporary = path.with_name(f"{path.name}.tmp")
+    descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        sync_file(file.fileno())
+    temporary.replace(path)
     sync_directory(path.parent)
 
 

@@ -33,7 +33,6 @@ from zlib import crc32
 import cbor2
 from attrs import astuple, define, field
 
-from quorumkit.durable_files import replacing
 from quorumkit.system import sync_directory, sync_file
 from quorumkit.versions import check_header
 from rumor.core.messages import Address, EventCount, Incarnation, Name
@@ -192,9 +191,11 @@ class SnapshotFile:
         """Write the shortest list of records to another file, which replaces this one."""
         self._is_broken = True
         data = MAGIC + pack(self.state.compact())
-        with replacing(self.path) as unfinished, unfinished.open("wb", buffering=0) as file:
+        beside = self.path.with_name(self.path.name + ".new")
+        with beside.open("wb", buffering=0) as file:
             _write_all(file.fileno(), data)
             sync_file(file.fileno())
+        beside.replace(self.path)
         with suppress(OSError):  # some file systems cannot; a crash may bring back the old file
             sync_directory(self.path.parent)
         self._size = self._compact_size = len(data)

@@ -5,6 +5,7 @@ import gc
 import os
 import queue
 import time
+import weakref
 from contextlib import closing, suppress
 
 import pytest
@@ -270,9 +271,13 @@ def test_a_thread_leads_from_open_to_close():
         opening.close()
         assert lock.read(Lock.is_free)
 
-        leading(lock, tokens.put).open()
+        opening = leading(lock, tokens.put)
+        opening.open()
+        dropped = weakref.ref(opening)
+        del opening
         gc.collect()
         tokens.get(timeout=60).check()
+        dropped().close()
 
 
 def test_asyncio_leads_from_open_to_close():
