@@ -14,6 +14,7 @@ from __future__ import annotations
 import itertools
 import re
 import sqlite3
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -58,7 +59,13 @@ class _Borrowed:
 
     def __init__(self) -> None:
         self.db: sqlite3.Connection | None = None
-        self._empty, self._savepoint = sqlite3.Connection(":memory:"), ""
+        self._empty = sqlite3.Connection(":memory:")
+        self._uncommitted: dict[object, Any] = {}
+
+    def borrow(self, _record: object, proxy: object) -> None:
+        """Begin to use the database of the call under way."""
+        self.db, self._proxy = _db.get(), weakref.ref(proxy)
+        self._uncommitted = getattr(self.db, "uncommitted", {})
 
     def __getattr__(self, name: str) -> Any:
         """Leave all else to `db`, which refuses what would outlive the call."""
@@ -80,9 +87,10 @@ class _Borrowed:
         words = _NO_KEYWORDS.sub(" ", sql)
         if _BEGINS.match(words):
             return ""
-        if self.db and not self._savepoint and not _ONLY_READS.match(words):
-            self._savepoint = f"sqlalchemy_{next(_numbers)}"
-            self.db.execute(f"SAVEPOINT {self._savepoint}")
+        if self.db and self not in self._uncommitted and not _ONLY_READS.match(words):
+            name = f"sqlalchemy_{next(_numbers)}"
+            self.db.execute(f"SAVEPOINT {name}")
+            self._uncommitted[self] = name, self._proxy()  # whose collection would roll back
         return sql
 
     def commit(self) -> None:
@@ -98,7 +106,7 @@ class _Borrowed:
         self._empty.close()
 
     def _end(self, script: str) -> None:
-        name, self._savepoint = self._savepoint, ""
+        name, _ = self._uncommitted.pop(self, ("", None))
         try:
             if self.db and name:
                 self.db.executescript(script.format(name))
@@ -140,7 +148,7 @@ def _engine() -> Engine:
     """Return the one engine, which caches compiled statements for all connections."""
     registry.register("sqlite.quorum", Dialect.__module__, Dialect.__name__)
     engine = create_engine("sqlite+quorum://", creator=_Borrowed, poolclass=NullPool)
-    event.listen(engine, "checkout", lambda borrowed, *_: setattr(borrowed, "db", _db.get()))
+    event.listen(engine, "checkout", _Borrowed.borrow)
     return engine
 
 

@@ -53,6 +53,10 @@ from quorum.sqlite.rules import (
 )
 
 _ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
+_UNFINISHED: Final = (
+    "a session or connection of SQLAlchemy has written, and was neither committed nor closed: "
+    "use it in a `with` block"
+)
 
 _FINAL_ONLY_ALONE: Final = frozenset(
     {sqlite3.SQLITE_ABORT_ROLLBACK, sqlite3.SQLITE_CORRUPT_VTAB, sqlite3.SQLITE_FULL}
@@ -131,6 +135,8 @@ class Writer(Connection):
         self.must_be_in_memory = False
         """True if the last command has met either a full disk or the end of the row IDs."""
         self.is_in_memory = False
+        self.uncommitted: dict[object, Any] = {}
+        """SQLAlchemy's transactions that have written, kept from the garbage collector."""
         self._functions = Functions(self._refuse)
         self._changes_tables = self._in_migration = self._is_alone = self._is_over_limit = False
         self._rowid_query = (-1, "")
@@ -199,7 +205,9 @@ class Writer(Connection):
 
     def end_command(self, *, keep: bool) -> str:
         """Keep or undo the changes of a command. Return a reason if they cannot be kept."""
-        problem = self._end()
+        is_unfinished = keep and bool(self.uncommitted)
+        self.uncommitted.clear()
+        problem = self._end() or (_UNFINISHED if is_unfinished else "")
         try:
             if self.in_transaction:
                 self._release(keep=keep and not problem)

@@ -1,5 +1,6 @@
 """SQLAlchemy, SQLModel and Alembic's operations work in commands, queries and migrations."""
 
+import gc
 import sqlite3
 from datetime import datetime
 
@@ -10,7 +11,7 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 
-from quorum import command, encode, migration
+from quorum import CommandFailed, command, encode, migration
 from quorum.sqlite import Database
 from quorum.sqlite.sqlalchemy import open_connection, open_session
 from quorum.testing import open_cluster
@@ -165,6 +166,17 @@ class OrmShop(Shop):
             session.invalidate()
 
     @command
+    def forget_a_session(self, *, collect: bool) -> None:
+        """Write in a session that nobody ends."""
+        with open_connection(self.db) as connection:
+            session = sqlmodel.Session(connection.engine)
+            session.add(Item(name="forgotten"))
+            session.flush()
+        del session
+        if collect:
+            gc.collect()
+
+    @command
     def use_two_sessions(self, query: str) -> None:
         """Commit in one session, while another one reads and rolls back."""
         with open_session(self.db) as reader, open_session(self.db) as writer:
@@ -206,6 +218,16 @@ async def test_a_commit_expires_the_objects_and_they_can_still_be_returned(autoj
     async with open_cluster(OrmShop) as cluster:
         item = await cluster.replicas["n1"].do(OrmShop.rename_around_a_commit)
         assert {"id": 1, "name": "plums"} == item.model_dump()
+
+
+@pytest.mark.parametrize("collect", [False, True])
+async def test_a_command_that_forgets_a_session_is_refused(autojump_clock, collect):
+    """The garbage collector would roll it back, at another time on each server."""
+    async with open_cluster(OrmShop) as cluster:
+        with pytest.raises(CommandFailed, match="neither committed nor closed"):
+            await cluster.replicas["n1"].do(OrmShop.forget_a_session, collect=collect)
+        await cluster.replicas["n1"].do(OrmShop.use_two_sessions, "SELECT 1")
+        assert [["first", "second"]] * 3 == [each.names() for each in await cluster.settle()]
 
 
 async def test_an_invalidated_session_is_rolled_back(autojump_clock):
