@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from quorumkit.system import open_file, sync_directory, sync_file
@@ -17,20 +18,33 @@ def check_replaceable(path: Path) -> None:
         )
 
 
-def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
+def unfinished_path(path: Path) -> Path:
+    """Return a random name beside a file, so that no user's file and no other writer has it."""
+    return path.with_name(f"{path.name}.{os.urandom(6).hex()}.new")
+
+
+def write_durably(path: Path, data: bytes, *, mode: int = 0o644, shared: bool = False) -> None:
     """Replace a file such that after a power cut it is the old one or the new one.
+
+    In a folder that is `shared` with others, the unfinished file has a random name. In our own it
+    has a fixed one, so that those of crashes do not pile up.
 
     Raises:
         OSError: the file is the old one.
 
     """
-    temporary = path.with_name(f"{path.name}.tmp")
-    descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        sync_file(file.fileno())
-    temporary.replace(path)
+    unfinished = unfinished_path(path) if shared else path.with_name(f"{path.name}.tmp")
+    try:
+        descriptor = open_file(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            sync_file(file.fileno())
+        unfinished.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            unfinished.unlink()
+        raise
     sync_directory(path.parent)
 
 

@@ -88,9 +88,9 @@ def test_a_durable_write_touches_no_other_file_and_leaves_nothing_after_an_error
     """The folder may be a user's."""
     (tmp_path / "record.tmp").write_text("kept")
     (tmp_path / "folder").mkdir()
-    write_durably(tmp_path / "record", b"data")
+    write_durably(tmp_path / "record", b"data", shared=True)
     with pytest.raises((IsADirectoryError, PermissionError)):
-        write_durably(tmp_path / "folder", b"data")
+        write_durably(tmp_path / "folder", b"data", shared=True)
 
     assert ["folder", "record", "record.tmp"] == sorted(path.name for path in tmp_path.iterdir())
 

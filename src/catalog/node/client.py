@@ -159,7 +159,7 @@ class Registry(ABC):
         await trio.to_thread.run_sync(check_replaceable, Path(path))
         parts = [part async for part in backup_file.save(self.ask)]
         await trio.to_thread.run_sync(
-            partial(write_durably, mode=0o600), Path(path), b"".join(parts)
+            partial(write_durably, mode=0o600, shared=True), Path(path), b"".join(parts)
         )
         return backup_file.index_of(parts[0])
 

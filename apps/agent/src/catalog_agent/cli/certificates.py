@@ -91,7 +91,7 @@ def _key(path: Path) -> ec.EllipticCurvePrivateKey:
         return found
     key = ec.generate_private_key(ec.SECP256R1())
     data = key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    write_durably(path, data, mode=0o600)
+    write_durably(path, data, mode=0o600, shared=True)
     say(f"{path}: a new private key; keep it secret")
     return key
 
@@ -126,5 +126,5 @@ def _sign(
 ) -> None:
     identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
     certificate = builder.add_extension(identifier, critical=False).sign(signer, hashes.SHA256())
-    write_durably(path, certificate.public_bytes(PEM))
+    write_durably(path, certificate.public_bytes(PEM), shared=True)
     say(f"{path}: {what}, valid until {certificate.not_valid_after_utc:%Y-%m-%d %H:%M:%S} UTC")
