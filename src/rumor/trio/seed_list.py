@@ -75,9 +75,8 @@ class SeedList:
         if not self._lead_only_to(own, checksums):
             failures = self._failures(checksums, streams.failure, own)
             raise JoinFailed(
-                f"no seed answered ({failures}). {me.name} runs "
-                "without them and tries them again; check the addresses, the cluster's name and "
-                "the keys",
+                f"no seed answered ({failures}). As long as {me.name} runs, it tries them again; "
+                "check the addresses, the cluster's name and the keys",
             )
         if not self._has_logged:
             self._has_logged = True

@@ -143,7 +143,7 @@ async def test_a_failed_join_gives_a_reason_and_may_be_repeated(
 ) -> None:
     """The agent keeps running."""
     async with open_agent("a", config=FAST, open_port=open_port) as a:
-        with pytest.raises(JoinFailed, match=r"no seed answered \(127\.0\.0\.1:1: .*check the"):
+        with pytest.raises(JoinFailed, match=r"no seed answered \(127\.0\.0\.1:1: .*As long as"):
             await a.join([("127.0.0.1", 1)])
         async with open_agent("b", config=FAST, open_port=open_port) as b:
             assert await a.join([b.address]) == 1

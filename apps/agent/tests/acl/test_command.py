@@ -132,6 +132,27 @@ async def test_a_new_description_takes_no_rights_from_a_token(run):
     assert "service web" not in (await run("acl", "tokens"))[1]
 
 
+async def test_a_change_of_a_role_keeps_what_it_does_not_name(run):
+    """A new description takes no rights, and new rights leave the description."""
+    await run("acl", "set-role", "team", "--service", "web", "--description", "for people")
+    assert 2 == (await run("acl", "set-role", "team", "--description", "new"))[0]
+    assert 0 == (await run("acl", "set-role", "team", "--service", "api"))[0]
+    assert "service api  for people" in (await run("acl", "roles"))[1]
+
+
+async def test_a_change_by_id_keeps_the_name(run, tmp_path):
+    """Else the next change by name would create a second one, which no token has."""
+    rules = tmp_path / "ops.json"
+    rules.write_text('{"operator": "read"}')
+    for change, listing, rest in (("set-policy", "policies", [rules]), ("set-role", "roles", [])):
+        await run("acl", change, "ops", *rest)
+        ids = {
+            one["name"]: one["id"] for one in json.loads((await run("acl", listing, "--json"))[1])
+        }
+        assert 0 == (await run("acl", change, ids["ops"], *rest))[0]
+        assert "ops" in (await run("acl", listing))[1]
+
+
 async def test_an_agent_gets_a_token_of_its_own(run, agent, monkeypatch):
     """The token serves callers that present none, and an empty argument removes it."""
     assert 0 == (await run("acl", "agent-token", "default", "root"))[0]

@@ -291,9 +291,38 @@ async def test_services_are_registered_drained_and_removed(
     assert 2 == (await run("services", "register", "--file", path, "--ttl", "5"))[0]
     assert 0 == (await run("services", "register", "--file", path))[0]
     assert 1 == len((await agent.lookup("api")).instances)
+    path.write_text('[[service]]\nname = "api"\nport = 2\n[[service]]\nname = "api"\nport = 3\n')
+    assert "two services have the id" in (await run("services", "register", "--file", path))[2]
     path.write_text('nam = "api"\n')
     assert 2 == (await run("services", "register", "--file", path))[0]
     assert 2 == (await run("services", "register"))[0]
+
+
+async def test_the_output_says_why_an_instance_gets_no_clients(run: Run, agent: Agent) -> None:
+    """The checks of a drained instance pass, and so do those of one on a node in maintenance."""
+    await agent.register(Service("web"))
+    await agent.drain("web")
+    await agent.maintain(reason="new disk")
+
+    assert "it is draining; new disk" in (await run("lookup", "web", "--all"))[1]
+    (shown,) = json.loads((await run("lookup", "web", "--all", "--json"))[1])["instances"]
+    assert (True, ["critical"]) == (
+        shown["terminating"],
+        [one["status"] for one in shown["node_checks"]],
+    )
+    assert "critical" in (await run("nodes"))[1]
+    assert shown["node_checks"] == json.loads((await run("nodes", "--json"))[1])[0]["checks"]
+
+
+async def test_the_maintenance_of_one_service_is_shown_alone(run: Run, agent: Agent) -> None:
+    """That of the node concerns it too."""
+    for name in ("web", "api"):
+        await agent.register(Service(name))
+    await agent.maintain("api")
+    assert "web is not in maintenance\n" == (await run("maint", "--service", "web"))[1]
+    await agent.maintain()
+    listed = json.loads((await run("maint", "--service", "api", "--json"))[1])
+    assert {"", "api"} == {one["service"] for one in listed}
 
 
 async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) -> None:

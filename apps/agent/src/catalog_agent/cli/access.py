@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Final, Literal, TypeAlias
@@ -128,12 +128,7 @@ async def tokens(*, via: Local = LOCAL) -> None:
     rows = [
         (
             one.accessor,
-            ", ".join(
-                (
-                    *(names.get(link, link) for link in (*one.policies, *one.roles)),
-                    *(f"{identity.kind} {identity.name}" for identity in one.identities),
-                )
-            ),
+            _granted(one, names),
             "never" if one.expires is None else f"in {one.expires - time.time():.0f} s",
             one.description,
         )
@@ -200,12 +195,7 @@ async def update(
             roles=role,
             identities=grants.identities(old.identities),
         )
-        if grants.description and _has_grants(old) and not _has_grants(new):
-            raise Failure(
-                "--description alone would take all rights from the token; nothing was changed: "
-                "repeat its policies, roles and identities, or remove them without --description",
-                USAGE,
-            )
+        _check_keeps_rights(grants, old, new)
         await _change(client, SetToken(new, cas=old.modify_index or None))
 
 
@@ -245,7 +235,7 @@ async def set_policy(
     async with via.connect() as client:
         known = (await client.ask(Policies(name))).value
         old = known[0] if known else Policy(str(uuid4()), name)
-        new = Policy(old.id, name, text, description or old.description, old.datacenters)
+        new = Policy(old.id, old.name, text, description or old.description, old.datacenters)
         await _change(client, SetPolicy(new))
 
 
@@ -263,22 +253,21 @@ async def roles(*, via: Local = LOCAL) -> None:
     async with via.connect() as client:
         found = (await client.ask(Roles())).value
         names = {one.id: one.name for one in (await client.ask(Policies())).value}
-    rows = [
-        (one.name, ", ".join(names.get(link, link) for link in one.policies), one.description)
-        for one in found
-    ]
-    via.show([attrs.asdict(one) for one in found], Table(("name", "policies", "description"), rows))
+    rows = [(one.name, _granted(one, names), one.description) for one in found]
+    via.show([attrs.asdict(one) for one in found], Table(("name", "grants", "description"), rows))
 
 
 @acl.command
 async def set_role(name: Name, /, *, grants: Grants = NO_GRANTS, via: Local = LOCAL) -> None:
-    """Create a role, or replace the one with its name."""
+    """Create a role, or replace its policies and identities."""
     async with via.connect() as client:
         known = (await client.ask(Roles(name))).value
         old = known[0] if known else AccessRole(str(uuid4()), name)
         identities = grants.identities(old.identities)
-        role = AccessRole(old.id, name, grants.description, grants.policy, identities)
-        await _change(client, SetRole(role))
+        description = grants.description or old.description
+        new = AccessRole(old.id, old.name, description, grants.policy, identities)
+        _check_keeps_rights(grants, old, new)
+        await _change(client, SetRole(new))
 
 
 @acl.command
@@ -339,8 +328,21 @@ async def explain(
         raise Failure("the token does not permit it")
 
 
-def _has_grants(token: Token) -> bool:
-    return bool(token.policies or token.roles or token.identities)
+def _check_keeps_rights(grants: Grants, old: Token | AccessRole, new: Token | AccessRole) -> None:
+    """Refuse a change that looks like a new description, but would take all rights."""
+    if grants.description and _granted(old, {}) and not _granted(new, {}):
+        raise Failure(
+            "--description alone would take all rights away; nothing was changed: repeat the "
+            "flags that grant them, or remove them without --description",
+            USAGE,
+        )
+
+
+def _granted(holder: Token | AccessRole, names: Mapping[str, str]) -> str:
+    """List the policies, roles and identities; `names` has the texts for their IDs."""
+    links = (*holder.policies, *holder.roles) if isinstance(holder, Token) else holder.policies
+    identities = (f"{one.kind} {one.name}" for one in holder.identities)
+    return ", ".join((*(names.get(link, link) for link in links), *identities))
 
 
 @contextmanager

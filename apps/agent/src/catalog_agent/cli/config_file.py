@@ -120,9 +120,7 @@ class Settings:
         for name, bind in (("http", self.http), ("https", self.https), ("dns", self.dns)):
             if bind and not (name == "http" and str(bind).startswith(UNIX)):
                 parse_address(str(bind), what=name)
-        ids = [service.id for service in self.services]
-        for twice in (one for one in ids if ids.count(one) > 1):
-            raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
+        _check_ids(self.services)
         self.features()  # they check their own settings
 
     @property
@@ -194,6 +192,7 @@ def load_services(path: Path) -> tuple[Service, ...]:
         services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))
         if table or not services:
             raise ConfigError("write one [[service]] or more, and nothing else")
+        _check_ids(services)
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:  # as in load_settings
@@ -223,6 +222,12 @@ def change_rules(rules: AutopilotConfig, text: str) -> AutopilotConfig:
     """Apply lines of `[autopilot]` to the rules; raise `ValueError` if they are invalid."""
     changed: AutopilotConfig = _changed(rules, tomllib.loads(text), "[autopilot]")
     return changed
+
+
+def _check_ids(services: tuple[Service, ...]) -> None:
+    ids = [service.id for service in services]
+    for twice in (one for one in ids if ids.count(one) > 1):
+        raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
 
 
 def _service(table: dict[str, Any]) -> Service:

@@ -35,7 +35,9 @@ def instance(value: Instance) -> dict[str, Any]:
         "meta": dict(value.service.meta),
         "replication": value.service.replication,
         "status": value.status.value,
+        "terminating": value.service.terminating,
         "checks": [_check(state) for state in value.checks],
+        "node_checks": [_check(state) for state in value.node_checks],
         "node_health": None if value.node_health is None else _check(value.node_health),
         "create_index": value.create_index,
         "modify_index": value.modify_index,
@@ -59,6 +61,7 @@ def node(value: NodeView) -> dict[str, Any]:
         "role": value.node.role.value,
         "datacenter": value.node.datacenter,
         "health": None if value.health is None else _check(value.health),
+        "checks": [_check(state) for state in value.checks],
         "instances": [instance(one) for one in value.instances],
     }
 

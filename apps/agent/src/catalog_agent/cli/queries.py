@@ -7,8 +7,8 @@ from math import isfinite
 from catalog.cluster.requests import Info, MemberHealth
 from catalog.features.coordinates.table import Coordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.features.services.checks import Status
-from catalog.features.services.values import CheckState, Instance
+from catalog.features.services.checks import Status, worst
+from catalog.features.services.values import CheckState, Instance, NodeView
 from catalog.wan.requests import Datacenters
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
@@ -66,7 +66,7 @@ async def nodes(*, via: Anywhere = ANYWHERE) -> None:
             one.node.name,
             one.node.address,
             one.node.role.value,
-            one.health.status.value if one.health else "-",
+            node_status(one),
             " ".join(instance.service.id for instance in one.instances),
         )
         for one in found
@@ -165,10 +165,15 @@ async def rtt(
 
 
 def reason(one: Instance) -> str:
-    """Return the outputs of the checks that do not pass, as one line."""
-    states = (*one.checks, *(() if one.node_health is None else (one.node_health,)))
-    bad = [output_line(state) for state in states if state.status is not Status.PASSING]
-    return "; ".join(bad)
+    """Return why an instance gets no new clients, as one line."""
+    bad = [output_line(state) for state in one.all_checks if state.status is not Status.PASSING]
+    return "; ".join(["it is draining", *bad] if one.service.terminating else bad)
+
+
+def node_status(one: NodeView) -> str:
+    """Return the most severe status of a node's own checks; a dash if it has none."""
+    states = one.checks if one.health is None else (one.health, *one.checks)
+    return worst(state.status for state in states).value if states else "-"
 
 
 def output_line(state: CheckState) -> str:

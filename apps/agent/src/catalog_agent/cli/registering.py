@@ -135,7 +135,7 @@ async def maint(
         raise Failure("--reason needs --enable; nothing was changed", USAGE)
     async with via.connect(filtered=True, one_agent=True) as client:
         if not enable and not disable:
-            await _list_maintenance(client, via)
+            await _list_maintenance(client, service, via)
             return
         index = await client.maintain(service, enable=enable, reason=reason)
     text = f"{service or 'the node'} is {'in' if enable else 'out of'} maintenance"
@@ -144,16 +144,18 @@ async def maint(
     )
 
 
-async def _list_maintenance(client: catalog.Catalog, via: Local) -> None:
+async def _list_maintenance(client: catalog.Catalog, service: str, via: Local) -> None:
     found = [
         (one.service.id if one.service else "", one.state.notes)
         for one in await client.ask(LocalChecks())
         if one.state.kind == "maintenance"
+        and (not service or one.service is None or one.service.id == service)
     ]
     rows = [(name or "(the node)", reason) for name, reason in found]
+    empty = f"{service} is not in maintenance" if service else "nothing is in maintenance"
     via.show(
         [{"service": name, "reason": reason} for name, reason in found],
-        Table(("service", "reason"), rows, "nothing is in maintenance"),
+        Table(("service", "reason"), rows, empty),
     )
 
 

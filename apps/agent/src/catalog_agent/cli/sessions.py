@@ -31,7 +31,8 @@ async def create(
     """Create a session and print its ID.
 
     Args:
-        node: The node with which the session ends. Default: the agent's.
+        node: The node with which the session ends. Default: the agent's, or with another
+            --dc the server that answers there.
         name: A description.
         ttl: The session expires unless it is renewed within this time. Default: never.
         lock_delay: Its keys stay locked for this time after it is lost.

@@ -20,7 +20,13 @@ from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Count
-from catalog_agent.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
+from catalog_agent.cli.queries import (
+    INSTANCE_HEADER,
+    instance_row,
+    node_status,
+    output_line,
+    reason,
+)
 from catalog_agent.exit_status import USAGE, Failure
 from catalog_agent.features.events.requests import Events
 
@@ -106,9 +112,9 @@ async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Up
             if isinstance(update, View):
                 value = {"kind": "view", "index": update.index}
                 value["instances"] = [plain.instance(one) for one in update.instances]
-                rows = tuple(map(instance_row, update.instances))
+                rows = tuple((*instance_row(one), reason(one)) for one in update.instances)
                 empty = () if rows else (f"no instance of {name} yet",)
-                yield Update(value, empty, INSTANCE_HEADER, rows, first=True)
+                yield Update(value, empty, (*INSTANCE_HEADER, "reason"), rows, first=True)
                 continue
             service, node, address, status, *_ = instance_row(update.instance)
             line = f"{update.kind.value:<7}  {service} on {node} at {address}: {status}"
@@ -185,13 +191,7 @@ def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, 
     if kind == "nodes":
         header = ("node", "address", "health", "instances")
         return header, tuple(
-            (
-                one.node.name,
-                one.node.address,
-                one.health.status.value if one.health else "-",
-                len(one.instances),
-            )
-            for one in value
+            (one.node.name, one.node.address, node_status(one), len(one.instances)) for one in value
         )
     header = ("node", "service", "check", "status", "output")
     return header, tuple(
