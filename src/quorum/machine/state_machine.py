@@ -227,7 +227,8 @@ def check_usable(machine: object) -> None:
     if isinstance(machine, type):
         raise ConfigError(f"the machine is the class {machine.__name__}: give an object of it")
     kind = type(machine).__name__
-    if StateMachine not in type(machine).__mro__:  # `register` would give it no defaults
+    # `StateMachine.register` would satisfy the first test, but give the class no defaults.
+    if not isinstance(machine, StateMachine) or StateMachine not in type(machine).__mro__:
         raise ConfigError(
             f"{kind} does not inherit from quorum.StateMachine; nothing was started: write `class "
             f"{kind}(quorum.StateMachine)`, or use `open_replica` if it has `@command` methods"

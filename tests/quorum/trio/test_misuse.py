@@ -240,7 +240,7 @@ async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
 def test_data_named_like_the_methods_of_a_machine_on_disk_is_accepted():
     """Only methods show that a machine was meant to be on disk."""
     machine = Journal()
-    machine.open, machine.sync = {"ticket": 1}, False
+    machine.open, machine.sync = {"ticket": 1}, False  # type: ignore[attr-defined]
     Sessions(machine)
 
 
