@@ -14,6 +14,7 @@ from __future__ import annotations
 import itertools
 import re
 import sqlite3
+import sys
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -29,7 +30,6 @@ from quorumkit.extras import from_extra
 with from_extra("sqlalchemy"):
     from sqlalchemy import Connection, Engine, NullPool, create_engine, event, inspect
     from sqlalchemy.dialects import registry
-    from sqlalchemy.exc import SQLAlchemyError
     from sqlalchemy.orm import Session
 
 __all__ = ["open_connection", "open_session"]
@@ -59,8 +59,9 @@ class _Borrowed:
 
     def __init__(self) -> None:
         self.db: sqlite3.Connection | None = None
-        self._empty = sqlite3.Connection(":memory:")
+        self._empty = sqlite3.Connection(":memory:", check_same_thread=False)
         self._uncommitted: dict[object, Any] = {}
+        self._is_abandoned = False
 
     def borrow(self, _record: object, proxy: object) -> None:
         """Begin to use the database of the call under way."""
@@ -85,7 +86,7 @@ class _Borrowed:
 
     def _prepare(self, sql: str) -> str:
         words = _NO_KEYWORDS.sub(" ", sql)
-        if _BEGINS.match(words):
+        if _BEGINS.match(words) or (words.startswith("ROLLBACK") and self._abandon()):
             return ""
         if self.db and self not in self._uncommitted and not _ONLY_READS.match(words):
             name = f"sqlalchemy_{next(_numbers)}"
@@ -96,7 +97,18 @@ class _Borrowed:
     def commit(self) -> None:
         self._end("RELEASE {0}")
 
+    def _abandon(self) -> bool:
+        """Return whether a generator is being closed, which the collector may do at any time.
+
+        Its rollback would differ by server. So the writes stay uncommitted, and are refused.
+        """
+        is_closing = isinstance(sys.exc_info()[1], GeneratorExit)
+        self._is_abandoned |= is_closing and self in self._uncommitted
+        return is_closing
+
     def rollback(self) -> None:
+        if self._abandon():
+            return
         # These mean that the whole command is undone, and must not hide the reason for that.
         with suppress(sqlite3.OperationalError, sqlite3.NotSupportedError):
             self._end("ROLLBACK TO {0}; RELEASE {0}")
@@ -106,10 +118,11 @@ class _Borrowed:
         self._empty.close()
 
     def _end(self, script: str) -> None:
-        name, _ = self._uncommitted.pop(self, ("", None))
+        if not self.db or self._is_abandoned or self not in self._uncommitted:
+            return
+        name, _ = self._uncommitted.pop(self)
         try:
-            if self.db and name:
-                self.db.executescript(script.format(name))
+            self.db.executescript(script.format(name))
         except sqlite3.OperationalError as error:
             if name not in str(error):
                 raise
@@ -161,9 +174,7 @@ def open_connection(db: sqlite3.Connection) -> Iterator[Connection]:
     _db.set(db)
     with _engine().connect() as connection:
         yield connection
-        connection.commit()
-        if not connection.closed:
-            connection.connection.commit()  # SQLAlchemy has not seen the writes of a raw cursor
+        _commit(connection)
 
 
 @overload
@@ -187,18 +198,27 @@ def open_session(db: sqlite3.Connection, kind: type[Session] = Session) -> Itera
     kind = ordered(kind)
     with open_connection(db) as connection, kind(connection) as session:
         yield session
-        session.flush()
-        _reload_expired(session)
         session.expire_on_commit = False
         session.commit()
+        _commit(connection)
+        _reload_expired(session)
+
+
+def _commit(connection: Connection) -> None:
+    connection.commit()
+    if not connection.closed:
+        connection.connection.commit()  # SQLAlchemy has not seen the writes of a raw cursor
 
 
 def _reload_expired(session: Session) -> None:
-    """Load what a commit has expired, so that a method can return it.
+    """Load the columns that have expired, so that a method can return their objects.
 
-    The garbage collector decides which objects are left, so a failure must not fail the command.
+    The garbage collector decides which objects are left, so this must neither write nor fail.
     """
+    session.autoflush = False
     for each in list(session):
-        if inspect(each).expired:
-            with suppress(SQLAlchemyError, ValueError, LookupError, TypeError):
-                session.refresh(each)
+        state = inspect(each)
+        expired = state.expired_attributes & state.unloaded
+        if columns := expired.intersection(state.mapper.column_attrs.keys()):
+            with suppress(Exception):
+                session.refresh(each, columns)

@@ -177,6 +177,44 @@ class OrmShop(Shop):
             gc.collect()
 
     @command
+    def abandon_a_generator(self, *, collect: bool) -> None:
+        """Write in the session of a generator, as FastAPI's dependencies are."""
+
+        def sessions():
+            with open_session(self.db) as session, session.begin(), session.begin_nested():
+                yield session
+
+        generator = sessions()
+        next(generator).execute(sa.text(ADD("forgotten")))
+        if collect:
+            generator.close()
+
+    @command
+    def use_listeners(self) -> int:
+        """Return how many new objects a listener sees, while another changes an expired one."""
+        seen = []
+        with open_session(self.db) as session:
+            session.add(item := Item(name="pear"))
+            session.commit()
+            sa.event.listen(session, "before_commit", lambda it: seen.append(len(it.new)))
+            rename = lambda *_: setattr(item, "name", "plum")
+            sa.event.listen(session, "after_flush_postexec", rename, once=True)
+            session.add(Item(name="quince"))
+        return seen[0]
+
+    @command
+    def fail_to_reload(self) -> str:
+        """Keep an object that cannot be loaded, and one with a value that SQLite computes."""
+        with open_session(self.db) as session:
+            session.add_all([broken := Item(name="pear"), item := Item(name="plum")])
+            session.commit()
+            item.name = sa.func.upper(Item.name)
+            divide = lambda it, *_: 1 / (it is not broken)
+            sa.event.listen(Item, "refresh", divide)
+        sa.event.remove(Item, "refresh", divide)
+        return item.name
+
+    @command
     def use_two_sessions(self, query: str) -> None:
         """Commit in one session, while another one reads and rolls back."""
         with open_session(self.db) as reader, open_session(self.db) as writer:
@@ -220,12 +258,26 @@ async def test_a_commit_expires_the_objects_and_they_can_still_be_returned(autoj
         assert {"id": 1, "name": "plums"} == item.model_dump()
 
 
+async def test_listeners_see_and_change_the_last_commit_of_a_block(autojump_clock):
+    """Reloading the objects before it would flush the new ones, and discard changes."""
+    async with open_cluster(OrmShop) as cluster:
+        assert await cluster.replicas["n1"].do(OrmShop.use_listeners) == 1
+        assert [["plum", "quince"]] * 3 == [each.names() for each in await cluster.settle()]
+
+
+async def test_single_columns_are_reloaded_and_no_reload_fails_a_command(autojump_clock):
+    """Another server may have collected the object that cannot be loaded."""
+    async with open_cluster(OrmShop) as cluster:
+        assert await cluster.replicas["n1"].do(OrmShop.fail_to_reload) == "PLUM"
+
+
 @pytest.mark.parametrize("collect", [False, True])
-async def test_a_command_that_forgets_a_session_is_refused(autojump_clock, collect):
+@pytest.mark.parametrize("forget", [OrmShop.forget_a_session, OrmShop.abandon_a_generator])
+async def test_a_command_that_forgets_a_session_is_refused(autojump_clock, forget, collect):
     """The garbage collector would roll it back, at another time on each server."""
     async with open_cluster(OrmShop) as cluster:
         with pytest.raises(CommandFailed, match="neither committed nor closed"):
-            await cluster.replicas["n1"].do(OrmShop.forget_a_session, collect=collect)
+            await cluster.replicas["n1"].do(forget, collect=collect)
         await cluster.replicas["n1"].do(OrmShop.use_two_sessions, "SELECT 1")
         assert [["first", "second"]] * 3 == [each.names() for each in await cluster.settle()]
 
