@@ -88,6 +88,8 @@ class _Borrowed:
         words = _NO_KEYWORDS.sub(" ", sql)
         if _BEGINS.match(words) or (words.startswith("ROLLBACK") and self._abandon()):
             return ""
+        if getattr(self.db, "uncommitted", self._uncommitted) is not self._uncommitted:
+            raise sqlite3.ProgrammingError("the command that opened this connection has ended")
         if self.db and self not in self._uncommitted and not _ONLY_READS.match(words):
             name = f"sqlalchemy_{next(_numbers)}"
             self.db.execute(f"SAVEPOINT {name}")

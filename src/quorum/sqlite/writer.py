@@ -207,6 +207,7 @@ class Writer(Connection):
         """Keep or undo the changes of a command. Return a reason if they cannot be kept."""
         is_unfinished = keep and bool(self.uncommitted)
         self.uncommitted.clear()
+        self.uncommitted = {}  # by which a connection of this command knows that it has ended
         problem = self._end() or (_UNFINISHED if is_unfinished else "")
         try:
             if self.in_transaction:

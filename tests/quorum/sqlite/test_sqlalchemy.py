@@ -282,6 +282,29 @@ async def test_a_command_that_forgets_a_session_is_refused(autojump_clock, forge
         assert [["first", "second"]] * 3 == [each.names() for each in await cluster.settle()]
 
 
+async def test_a_connection_cannot_write_in_a_later_command(autojump_clock):
+    """A generator's `finally` would do that on the server that collects it just then."""
+    left = []
+
+    class Forgetful(Shop):
+        @command
+        def leave(self) -> None:
+            with open_connection(self.db) as connection:
+                left.append((self.db, connection.engine.connect()))
+
+        @command
+        def use(self) -> None:
+            connection = next(each for db, each in left if db is self.db)
+            connection.execute(sa.text(ADD("late")))
+            connection.commit()
+
+    async with open_cluster(Forgetful) as cluster:
+        await cluster.replicas["n1"].do(Forgetful.leave)
+        with pytest.raises(sa.exc.ProgrammingError, match="has ended"):
+            await cluster.replicas["n1"].do(Forgetful.use)
+        assert [[]] * 3 == [each.names() for each in await cluster.settle()]
+
+
 async def test_an_invalidated_session_is_rolled_back(autojump_clock):
     """With an engine its connection is closed."""
     async with open_cluster(OrmShop) as cluster:
