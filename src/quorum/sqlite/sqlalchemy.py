@@ -42,6 +42,10 @@ _ONLY_READS: Final = re.compile(
 )
 _NO_KEYWORDS: Final = re.compile(f"{QUOTED}|{COMMENT}")
 _BEGINS: Final = re.compile(r"(?i)\s*begin\b")
+_WOULD_UNDO: Final = (
+    "the rollback of a session would undo what another one has committed since its first write: "
+    "commit one before the other writes, or use only one"
+)
 _numbers: Final = itertools.count()
 _db: Final[ContextVar[sqlite3.Connection]] = ContextVar("db")
 """The database of the call under way, also for code that connects through `connection.engine`."""
@@ -58,10 +62,12 @@ class _Borrowed:
     """
 
     def __init__(self) -> None:
-        self.db: sqlite3.Connection | None = None
+        self.db: Any = None
         self._empty = sqlite3.Connection(":memory:", check_same_thread=False)
-        self._uncommitted: dict[object, Any] = {}
+        self._uncommitted: dict[_Borrowed, Any] = {}
+        """The savepoints of this command's connections that have written."""
         self._is_abandoned = False
+        self.encloses_a_commit = False
 
     def borrow(self, _record: object, proxy: object) -> None:
         """Begin to use the database of the call under way."""
@@ -94,9 +100,12 @@ class _Borrowed:
             name = f"sqlalchemy_{next(_numbers)}"
             self.db.execute(f"SAVEPOINT {name}")
             self._uncommitted[self] = name, self._proxy()  # whose collection would roll back
+            self.encloses_a_commit = False
         return sql
 
     def commit(self) -> None:
+        for each in self._uncommitted if self in self._uncommitted else ():
+            each.encloses_a_commit = True
         self._end("RELEASE {0}")
 
     def _abandon(self) -> bool:
@@ -111,6 +120,8 @@ class _Borrowed:
     def rollback(self) -> None:
         if self._abandon():
             return
+        if self.encloses_a_commit and self in self._uncommitted:
+            self.db.problem = self.db.problem or _WOULD_UNDO
         # These mean that the whole command is undone, and must not hide the reason for that.
         with suppress(sqlite3.OperationalError, sqlite3.NotSupportedError):
             self._end("ROLLBACK TO {0}; RELEASE {0}")

@@ -215,6 +215,18 @@ class OrmShop(Shop):
         return item.name
 
     @command
+    def nest_sessions(self, *, roll_back: bool) -> None:
+        """Commit in a helper's session, while the caller's has written."""
+        with open_session(self.db) as outer:
+            outer.execute(sa.text(ADD("outer")))
+            with open_session(self.db) as inner:
+                inner.execute(sa.text(ADD("inner")))
+            if not roll_back:
+                outer.commit()
+                outer.execute(sa.text(ADD("undone")))
+            outer.rollback()
+
+    @command
     def use_two_sessions(self, query: str) -> None:
         """Commit in one session, while another one reads and rolls back."""
         with open_session(self.db) as reader, open_session(self.db) as writer:
@@ -303,6 +315,15 @@ async def test_a_connection_cannot_write_in_a_later_command(autojump_clock):
         with pytest.raises(sa.exc.ProgrammingError, match="has ended"):
             await cluster.replicas["n1"].do(Forgetful.use)
         assert [[]] * 3 == [each.names() for each in await cluster.settle()]
+
+
+async def test_no_rollback_silently_undoes_the_commit_of_another_session(autojump_clock):
+    """With an engine the second session would find the database locked."""
+    async with open_cluster(OrmShop) as cluster:
+        with pytest.raises(CommandFailed, match="would undo"):
+            await cluster.replicas["n1"].do(OrmShop.nest_sessions, roll_back=True)
+        await cluster.replicas["n1"].do(OrmShop.nest_sessions, roll_back=False)
+        assert [["inner", "outer"]] * 3 == [sorted(it.names()) for it in await cluster.settle()]
 
 
 async def test_an_invalidated_session_is_rolled_back(autojump_clock):
