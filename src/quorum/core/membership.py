@@ -70,7 +70,7 @@ def _can_count_majority(state: State, voters: tuple[NodeId, ...]) -> bool:
     lost = [
         name
         for name, peer in state.peers.items()
-        if peer.contact <= since or (name in present and not peer.counts)
+        if peer.contact <= since or not peer.has_answered or (name in present and not peer.counts)
     ]
     return 2 * len({*voters} - {*lost}) > len(voters)
 

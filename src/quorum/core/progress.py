@@ -76,6 +76,11 @@ class Progress:
     counts: bool = True
     """True if its answers count for majorities (see `quorum.core.extensions.identity`)."""
 
+    @property
+    def has_answered(self) -> bool:
+        """True if it has answered this leader. Until then `contact` is only a grace period."""
+        return self.acked >= self.since
+
     def ready(self, inflight_max: int, inflight_bytes_max: int) -> bool:
         """Return True if entries may be sent now."""
         if self.mode is _REPLICATE:

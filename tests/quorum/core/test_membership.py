@@ -132,6 +132,18 @@ def test_no_change_before_the_leader_has_committed_in_its_term(make_group):
     assert [Refuse(7, Refusal.CHANGE_PENDING, None)] == effects
 
 
+def test_a_new_leader_does_not_rely_on_a_voter_that_has_not_answered_it(make_group):
+    """Without b, the cluster would stop until c returns. Removing c itself is safe."""
+    group = make_group()
+    group.elect("b")
+    group.step("b", TransferRequested(1, "a"))
+    group.settle(lambda sender, to, _message: "c" not in (sender, to))
+    assert "a" == group.leader()
+
+    assert [Refuse(2, Refusal.NO_MAJORITY, None)] == change(group, "a", "ac", tag=2)
+    assert any(isinstance(effect, Admit) for effect in change(group, "a", "ab", tag=3))
+
+
 def test_compare_and_set_on_the_configuration(make_group):
     """The second of two administrators has an outdated view, and is refused."""
     group = make_group()
