@@ -81,6 +81,49 @@ def test_a_machine_that_forgets_a_command_at_restore_is_found():
     assert "State Machine Safety" in found_in(Forgetful)
 
 
+class Array:
+    """Its comparison has no truth value, like that of NumPy's arrays."""
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __eq__(self, other):
+        raise ValueError("the truth value is ambiguous")
+
+    def __repr__(self):
+        return "Array()"
+
+
+async def add_one(client):
+    """Write, and ignore the result."""
+    await client.propose(b"1")
+
+
+@pytest.mark.parametrize(
+    "make",
+    [lambda: memoryview(b"a"), lambda: (1, {"a": object()}), Array],
+    ids=["view", "nested", "array"],
+)
+def test_results_that_cannot_be_copied_or_compared_raise_no_false_alarm(make):
+    """A real server returns them to its caller."""
+
+    class Unusual(Counter):
+        def command(self, entry):
+            super().command(entry)
+            return make()
+
+    simulate(Unusual, workload=add_one, seeds=[1], seconds=1)
+
+
+def test_a_snapshot_that_no_server_would_save_is_found():
+    """A server only logs it, and its log grows for ever."""
+
+    class Views(Counter):
+        def snapshot(self):
+            return [memoryview(super().snapshot())]
+
+    assert "must be bytes, not memoryview" in found_in(Views, seeds=[1])
+
+
 def test_a_machine_with_its_own_randomness_is_found():
     """The error says that it is not deterministic."""
 

@@ -7,7 +7,7 @@ the first server has applied it, and one entry at a time, while servers get runs
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import Context
 from copy import deepcopy
 from hashlib import blake2b
@@ -22,7 +22,6 @@ from quorum.machine.state_machine import (
     Results,
     StateMachine,
     resume_version,
-    snapshot_bytes,
     switch_version,
 )
 from quorum.objects.replicated_object import Replicated
@@ -94,13 +93,15 @@ class Reference:
             version = read_version(entry.payloads[0])
             switch_version(self._machine, self._version, version, index)
             self._version = version
-        self._results[index] = deepcopy(result)  # it may be a part of the state
+        self._results[index] = result
+        with suppress(TypeError):  # a memoryview, for example, cannot be copied
+            self._results[index] = deepcopy(result)  # it may be a part of the state
         self._states[index] = state = _state_of(self._machine)
         self._states.pop(index - STATES_KEPT_MAX, None)
         self._hashes[index] = _hash(state)
         self._check_invariant(self._machine)
         if index % SNAPSHOT_INTERVAL == 0:
-            snapshot_bytes(self._machine)
+            _check_snapshot(self._machine)
 
     def _count(self, result: object) -> None:
         if isinstance(result, Results):
@@ -177,12 +178,28 @@ def _state_of(machine: StateMachine) -> bytes:
     return data if isinstance(data, bytes) else b"".join(data)
 
 
+def _check_snapshot(machine: StateMachine) -> None:
+    """Take a snapshot, and raise if a server would not save it."""
+    data = machine.snapshot()
+    for chunk in [data] if isinstance(data, bytes) else data:
+        if not isinstance(chunk, bytes):
+            raise TypeError(f"a chunk of a snapshot must be bytes, not {type(chunk).__name__}")
+
+
 def _hash(state: bytes) -> bytes:
     return blake2b(state, digest_size=16).digest()
 
 
-def _are_equal(result: object, expected: object) -> bool:
+def _are_equal(result: Any, expected: Any) -> bool:
     """Return True for equal results, and for those that cannot be compared by their values."""
-    if type(result) is type(expected) and type(result).__eq__ is object.__eq__:
-        return True
-    return bool(result == expected) or repr(result) == repr(expected)  # NaN is unequal to itself
+    with suppress(ValueError):  # the comparison of two arrays is neither true nor false
+        if result == expected:
+            return True
+    if type(result) is type(expected):
+        if type(result).__eq__ is object.__eq__:
+            return True
+        if isinstance(result, list | tuple):
+            return len(result) == len(expected) and all(map(_are_equal, result, expected))
+        if isinstance(result, dict) and result.keys() == expected.keys():
+            return all(_are_equal(value, expected[key]) for key, value in result.items())
+    return repr(result) == repr(expected)  # NaN is unequal to itself
