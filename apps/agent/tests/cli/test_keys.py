@@ -316,10 +316,11 @@ async def test_the_output_says_why_an_instance_gets_no_clients(run: Run, agent: 
 
 async def test_the_maintenance_of_one_service_is_shown_alone(run: Run, agent: Agent) -> None:
     """That of the node concerns it too."""
-    for name in ("web", "api"):
-        await agent.register(Service(name))
+    await agent.register(Service("api"))
+    await agent.register(Service("web", id="web-1"))
     await agent.maintain("api")
-    assert "web is not in maintenance\n" == (await run("maint", "--service", "web"))[1]
+    await agent.maintain("web-1")
+    assert "no service with the ID web is in" in (await run("maint", "--service", "web"))[1]
     await agent.maintain()
     listed = json.loads((await run("maint", "--service", "api", "--json"))[1])
     assert {"", "api"} == {one["service"] for one in listed}

@@ -152,10 +152,10 @@ async def _list_maintenance(client: catalog.Catalog, service: str, via: Local) -
         and (not service or one.service is None or one.service.id == service)
     ]
     rows = [(name or "(the node)", reason) for name, reason in found]
-    empty = f"{service} is not in maintenance" if service else "nothing is in maintenance"
+    subject = f"no service with the ID {service}" if service else "nothing"
     via.show(
         [{"service": name, "reason": reason} for name, reason in found],
-        Table(("service", "reason"), rows, empty),
+        Table(("service", "reason"), rows, f"{subject} is in maintenance"),
     )
 
 
