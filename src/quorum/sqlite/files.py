@@ -12,6 +12,7 @@ and the reads of that moment have ended, new reads wait for those that have begu
 
 from __future__ import annotations
 
+import re
 import shutil
 import sqlite3
 from collections.abc import Iterable, Iterator
@@ -24,7 +25,7 @@ from typing import Final
 
 import trio
 
-from quorum.errors import MachineFailed, Stopped
+from quorum.errors import ConfigError, MachineFailed, Stopped
 from quorum.sqlite.connection import QUERY_STEPS_MAX, Reader, quoted
 from quorum.sqlite.preparation import Prepare, call_prepare
 from quorum.sqlite.writer import Writer
@@ -46,6 +47,12 @@ WAIT_MS: Final = 100
 
 POLL_SECONDS: Final = 0.02
 """How often a read that is held back looks whether its caller still waits."""
+
+NUMBERS_APART_MAX: Final = 100
+"""A replaced database stays only while a query has it open, so files further apart are not ours."""
+
+_OWN_FILE: Final = re.compile(r"database-([1-9][0-9]*)\.sqlite(-wal|-shm|-journal)?")
+"""Matches the names that a server gives. All other files, such as a user's copy, are left alone."""
 
 TABLES: Final = (
     "SELECT name, type FROM pragma_table_list WHERE schema = 'main' AND type != 'view' "
@@ -70,13 +77,28 @@ class Files:
         self._wal_bytes_max = WAL_BYTES_MAX
         self._checks_foreign_keys = True
         self._is_closed = False
-        found = self.directory.glob("database-*.sqlite")
-        self._number = max((int(path.stem.partition("-")[2]) for path in found), default=1)
+        self._number = self._find_number()
         self.writer = self._connect()
         self._delete_others()
 
     def _path(self, number: int) -> Path:
         return self.directory / f"database-{number}.sqlite"
+
+    def _own_files(self) -> dict[Path, int]:
+        """Return each database and each file that SQLite keeps beside one, with its number."""
+        matches = {path: _OWN_FILE.fullmatch(path.name) for path in self.directory.iterdir()}
+        return {path: int(match[1]) for path, match in matches.items() if match}
+
+    def _find_number(self) -> int:
+        """Return the number of the database. A copy that is named by its date must not win."""
+        numbers = [n for path, n in self._own_files().items() if path.suffix == ".sqlite"] or [1]
+        first, last = min(numbers), max(numbers)
+        if last - first > NUMBERS_APART_MAX:
+            raise ConfigError(
+                f"either {self._path(last)} or {self._path(first).name} is not this server's "
+                f"database, so nothing was started or deleted: move the copy out of that folder"
+            )
+        return last
 
     def _connect(self) -> Writer:
         path = self._path(self._number)
@@ -97,9 +119,9 @@ class Files:
     def _delete_others(self) -> None:
         if self.is_durable:
             RealDisk().sync_directory(self.directory)  # the name of the file that stays
-        for path in (*self.directory.glob("database-*"), *self.directory.glob("incoming")):
-            if not path.name.startswith(self._path(self._number).name):
-                remove_unless_open(path)  # by a query; then the next call removes it
+        others = [path for path, number in self._own_files().items() if number != self._number]
+        for path in (*others, *self.directory.glob("incoming")):
+            remove_unless_open(path)  # by a query; then the next call removes it
 
     def close(self) -> None:
         """Close all connections. Queries that are running end soon."""

@@ -251,6 +251,12 @@ class DatabaseMachine(StoredSessions):
 
     def _create(self) -> None:
         writer = self._writer
+        if writer.run("SELECT 1 FROM sqlite_schema WHERE name NOT GLOB '_litestream_*'"):
+            raise ConfigError(
+                f"{self._commands.files.directory} has an ordinary SQLite file, whose rows no "
+                f"other server would get, so nothing was started: move it away. To found a "
+                f"cluster from it, use `quorum sqlite import`"
+            )
         self._commands.files.begin()
         create_state_table(writer.run, _without_layout(self._sql_schema))
         try:

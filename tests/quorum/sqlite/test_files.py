@@ -30,7 +30,17 @@ from quorum.cli.app import main
 from quorum.sqlite import export_file, files, import_file
 from quorum.testing import open_cluster
 from quorum.trio.backup_file import open_backup
-from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, select, start, start_cluster
+from tests.quorum.sqlite.shop import (
+    ADD,
+    Shop,
+    apply,
+    closed,
+    names,
+    run,
+    select,
+    start,
+    start_cluster,
+)
 
 FILL = """
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})
@@ -160,6 +170,33 @@ def test_a_database_behind_a_symbolic_link_does_not_stop_its_server(tmp_path):
     with closing(start(directory)) as machine:
         apply(machine, 2, run(ADD("plum")))
         assert ["pear", "plum"] == names(machine)
+
+
+@pytest.mark.parametrize("name", ["database-1.bak", "database-old.sqlite", "database-02.sqlite"])
+def test_a_copy_beside_the_database_is_left_alone(tmp_path, name):
+    with closing(start(tmp_path)) as machine:
+        apply(machine, 1, run(ADD("pear")))
+    (tmp_path / name).write_text("a copy")
+    with closing(start(tmp_path)) as machine:
+        machine.restore(machine.snapshot())
+        assert ["pear"] == names(machine)
+    assert {name, "database-2.sqlite"} == {path.name for path in tmp_path.iterdir()}
+
+
+def test_a_copy_that_is_named_by_its_date_does_not_replace_the_database(tmp_path):
+    start(tmp_path).close()
+    copy = tmp_path / "database-20260131.sqlite"
+    copy.write_bytes((tmp_path / "database-1.sqlite").read_bytes())
+    with pytest.raises(ConfigError, match="move the copy"):
+        start(tmp_path)
+    assert {copy.name, "database-1.sqlite"} == {path.name for path in tmp_path.iterdir()}
+
+
+def test_an_ordinary_file_in_the_place_of_the_database_is_refused(tmp_path):
+    """Only this server would have its rows, and it would apply the whole log on top of them."""
+    ordinary(tmp_path / "database-1.sqlite", "CREATE TABLE old (a); INSERT INTO old VALUES (1)")
+    with closing(closed(Shop)) as machine, pytest.raises(ConfigError, match="sqlite import"):
+        machine.open(tmp_path)
 
 
 def test_a_copy_has_no_free_pages_and_no_deleted_rows():
