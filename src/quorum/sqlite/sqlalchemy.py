@@ -42,9 +42,9 @@ _ONLY_READS: Final = re.compile(
 )
 _NO_KEYWORDS: Final = re.compile(f"{QUOTED}|{COMMENT}")
 _BEGINS: Final = re.compile(r"(?i)\s*begin\b")
-_WOULD_UNDO: Final = (
-    "the rollback of a session would undo what another one has committed since its first write: "
-    "commit one before the other writes, or use only one"
+_LOCKED: Final = (
+    "database is locked: another session of this command has uncommitted writes. Commit that one "
+    "before this one writes, or use only one"
 )
 _numbers: Final = itertools.count()
 _db: Final[ContextVar[sqlite3.Connection]] = ContextVar("db")
@@ -57,17 +57,16 @@ class _Borrowed:
     Applications register listeners that prepare the connections of all engines. They run before
     `db` is set, and so they only change an empty database in memory.
 
-    As in `sqlite3`, a transaction begins with its first write. Else the rollback of a session that
-    has only read would undo what another session has committed since.
+    As with a file, a transaction begins with its first write, and only one can be open. Else the
+    rollback of one session would undo what another has committed since.
     """
 
     def __init__(self) -> None:
         self.db: Any = None
         self._empty = sqlite3.Connection(":memory:", check_same_thread=False)
         self._uncommitted: dict[_Borrowed, Any] = {}
-        """The savepoints of this command's connections that have written."""
+        """The connection of this command that has written, if any, with its savepoint."""
         self._is_abandoned = False
-        self.encloses_a_commit = False
 
     def borrow(self, _record: object, proxy: object) -> None:
         """Begin to use the database of the call under way."""
@@ -97,15 +96,14 @@ class _Borrowed:
         if getattr(self.db, "uncommitted", self._uncommitted) is not self._uncommitted:
             raise sqlite3.ProgrammingError("the command that opened this connection has ended")
         if self.db and self not in self._uncommitted and not _ONLY_READS.match(words):
+            if self._uncommitted:
+                raise sqlite3.OperationalError(_LOCKED)
             name = f"sqlalchemy_{next(_numbers)}"
             self.db.execute(f"SAVEPOINT {name}")
             self._uncommitted[self] = name, self._proxy()  # whose collection would roll back
-            self.encloses_a_commit = False
         return sql
 
     def commit(self) -> None:
-        for each in self._uncommitted if self in self._uncommitted else ():
-            each.encloses_a_commit = True
         self._end("RELEASE {0}")
 
     def _abandon(self) -> bool:
@@ -120,8 +118,6 @@ class _Borrowed:
     def rollback(self) -> None:
         if self._abandon():
             return
-        if self.encloses_a_commit and self in self._uncommitted:
-            self.db.problem = self.db.problem or _WOULD_UNDO
         # These mean that the whole command is undone, and must not hide the reason for that.
         with suppress(sqlite3.OperationalError, sqlite3.NotSupportedError):
             self._end("ROLLBACK TO {0}; RELEASE {0}")
@@ -134,15 +130,7 @@ class _Borrowed:
         if not self.db or self._is_abandoned or self not in self._uncommitted:
             return
         name, _ = self._uncommitted.pop(self)
-        try:
-            self.db.executescript(script.format(name))
-        except sqlite3.OperationalError as error:
-            if name not in str(error):
-                raise
-            raise sqlite3.ProgrammingError(
-                "two sessions have written at once, and the earlier one has ended the transaction "
-                "of both: commit one before the other writes, or use only one"
-            ) from None
+        self.db.executescript(script.format(name))
 
 
 class _Cursor:

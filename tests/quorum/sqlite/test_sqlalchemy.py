@@ -215,15 +215,18 @@ class OrmShop(Shop):
         return item.name
 
     @command
-    def nest_sessions(self, *, roll_back: bool) -> None:
-        """Commit in a helper's session, while the caller's has written."""
+    def nest_sessions(self, outer_does: str) -> None:
+        """Commit in a helper's session, while the caller's is open, and then roll that back."""
         with open_session(self.db) as outer:
-            outer.execute(sa.text(ADD("outer")))
+            if outer_does == "savepoint":
+                outer.begin_nested()
+                outer.execute(sa.text("SELECT 1"))
+            else:
+                outer.execute(sa.text(ADD("outer")))
+            if outer_does == "commit":
+                outer.commit()
             with open_session(self.db) as inner:
                 inner.execute(sa.text(ADD("inner")))
-            if not roll_back:
-                outer.commit()
-                outer.execute(sa.text(ADD("undone")))
             outer.rollback()
 
     @command
@@ -237,15 +240,6 @@ class OrmShop(Shop):
                 reader.rollback()
             writer.connection().connection.cursor().execute(ADD("undone"))
             writer.rollback()
-
-    @command
-    def write_in_two_sessions(self) -> None:
-        """Commit the earlier of two transactions, and roll back the later one."""
-        with open_session(self.db) as earlier, open_session(self.db) as later:
-            earlier.execute(sa.text(ADD("committed")))
-            later.execute(sa.text(ADD("undone")))
-            earlier.commit()
-            later.rollback()
 
     @command
     def rebuild(self) -> None:
@@ -317,12 +311,13 @@ async def test_a_connection_cannot_write_in_a_later_command(autojump_clock):
         assert [[]] * 3 == [each.names() for each in await cluster.settle()]
 
 
-async def test_no_rollback_silently_undoes_the_commit_of_another_session(autojump_clock):
-    """With an engine the second session would find the database locked."""
+@pytest.mark.parametrize("outer_does", ["write", "savepoint"])
+async def test_only_one_session_writes_at_a_time(autojump_clock, outer_does):
+    """So it is with an engine. The rollback of the first would undo the commit of the second."""
     async with open_cluster(OrmShop) as cluster:
-        with pytest.raises(CommandFailed, match="would undo"):
-            await cluster.replicas["n1"].do(OrmShop.nest_sessions, roll_back=True)
-        await cluster.replicas["n1"].do(OrmShop.nest_sessions, roll_back=False)
+        with pytest.raises(sa.exc.OperationalError, match="database is locked"):
+            await cluster.replicas["n1"].do(OrmShop.nest_sessions, outer_does)
+        await cluster.replicas["n1"].do(OrmShop.nest_sessions, "commit")
         assert [["inner", "outer"]] * 3 == [sorted(it.names()) for it in await cluster.settle()]
 
 
@@ -344,13 +339,6 @@ async def test_a_session_that_only_reads_does_not_undo_the_commits_of_another(
     async with open_cluster(OrmShop) as cluster:
         await cluster.replicas["n1"].do(OrmShop.use_two_sessions, query)
         assert [["first", "second"]] * 3 == [each.names() for each in await cluster.settle()]
-
-
-async def test_transactions_that_overlap_without_nesting_are_refused(autojump_clock):
-    """Savepoints cannot keep them apart. With an engine the second would find the file locked."""
-    async with open_cluster(OrmShop) as cluster:
-        with pytest.raises(sa.exc.ProgrammingError, match="two sessions"):
-            await cluster.replicas["n1"].do(OrmShop.write_in_two_sessions)
 
 
 async def test_the_error_of_a_trigger_that_rolls_back_reaches_the_caller(autojump_clock):
