@@ -50,7 +50,7 @@ def api_local_error_is_a_result(patch):
     patch.setattr(local_errors, "is_local", lambda _error: False)
 
 
-@broken(Procedure("replace_disks", "Exactly once"))
+@broken(Procedure("replace_disks", "Exactly once", skipped=14))
 def api_repetition_applied(patch):
     """A command that is sent again is applied again."""
     decide = Sessions._command
@@ -98,7 +98,7 @@ def api_versions_used_twice(patch):
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=15))
+@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=44))
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""
 

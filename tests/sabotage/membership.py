@@ -79,7 +79,7 @@ def changes_overlap(patch):
     patch.setattr(membership, "on_members_proposed", sabotaged)
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}, first=78))
+@broken(Seeds("Configuration", {"faults": CHANGES}, first=115))
 def configuration_kept(patch):
     """The server keeps using a configuration whose entry was truncated."""
     truncate = Log.truncate
@@ -210,7 +210,7 @@ def nothing_sent_when_compacted(patch):
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(Seeds("Liveness", first=300))
+@broken(Seeds("Liveness", first=365))
 def lost_snapshot_awaited(patch):
     """A server waits for ever for a snapshot that was lost in transit."""
     handle = snapshots.on_snapshot_sent

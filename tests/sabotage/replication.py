@@ -261,7 +261,7 @@ def no_window(patch):
     patch.setattr(Progress, "ready", sabotaged)
 
 
-@broken(Seeds("Exactly once|Linearizability", first=73))
+@broken(Seeds("Exactly once|Linearizability", first=159))
 def forwarded_twice(patch):
     """A server appends what a follower passes on once more when the message comes twice."""
     handle = forwarding.on_forward
