@@ -47,6 +47,9 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
     for name in names:
         if parse_snapshot_name(name) is not None:
             is_intact[name] = yield from _describe_snapshot(name, disk.open(directory / name))
+    if owner is None and not is_intact and not any(read_segments(disk, directory)):
+        yield f"refused: {directory} has no journal, so it is not the directory of a server yet"
+        return
     if owner is None:
         yield "damaged: no segment opens the journal"
         return
@@ -117,9 +120,10 @@ def _order(order: Persist | Trim) -> str:
 
 def _outline(outline: Outline) -> str:
     log = f"log {outline.first} to {outline.last}" if outline.last >= outline.first else "empty log"
+    voters = ", ".join(outline.mark.members.voters)
     return (
         f"term {outline.term}, vote {outline.vote or 'none'}, {log}, "
-        f"snapshot {outline.mark.index} in force, voters {', '.join(outline.mark.members.voters)}"
+        f"snapshot {outline.mark.index} in force, whose voters were {voters}"
     )
 
 

@@ -36,7 +36,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     for name, (arguments, text) in _ACTIONS.items():
         command = commands.add_parser(name, help=text)
         for argument in arguments.split():
-            command.add_argument(argument)
+            command.add_argument(argument, type=int if argument == "version" else str)
 
 
 def run(options: Namespace) -> int:
@@ -60,7 +60,7 @@ async def _request(options: Namespace) -> str:
             case "replace":
                 await client.replace_member(options.old, options.name, options.address)
             case "upgrade":
-                await client.upgrade(int(options.version))
+                await client.upgrade(options.version)
                 return f"Done. The cluster uses version {options.version}.\n"
             case "transfer":
                 await client.transfer_leadership(options.name)

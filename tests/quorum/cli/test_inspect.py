@@ -69,6 +69,14 @@ def test_damage_is_described(directory: Path, capsys: pytest.CaptureFixture[str]
     assert "damaged: journal-0000000001 is damaged at byte" in capsys.readouterr().out
 
 
+def test_an_empty_directory_is_not_called_damaged(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """An operator who has named the wrong folder must not believe that data was lost."""
+    assert main(["inspect", str(tmp_path)]) == 1
+    assert capsys.readouterr().out.startswith(f"refused: {tmp_path} has no journal")
+
+
 def test_a_torn_write_is_no_damage(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The torn write is reported, and a server can start."""
     path = directory / "journal-0000000001"
