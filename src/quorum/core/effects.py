@@ -57,6 +57,8 @@ class Refusal(Enum):
     """It may still do so: check which server leads."""
     NO_MAJORITY = "too many of these voters have lost their disks or do not answer"
     """Start them, and wait until they have caught up."""
+    TOO_EARLY = "the change needs voters whose first answer has not reached this leader yet"
+    """Retry: within an election timeout they answer, or the refusal becomes `NO_MAJORITY`."""
     TOO_LARGE = "the configuration is too large"
     """Use fewer servers, or shorter names and addresses."""
     UNFIT = "the server named cannot do this"

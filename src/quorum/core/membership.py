@@ -52,7 +52,8 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
     elif not event.members.voters:
         state.refuse(event.tag, Refusal.UNFIT)
     elif not _can_count_majority(state, event.members.voters):
-        state.refuse(event.tag, Refusal.NO_MAJORITY)
+        is_early = _can_count_majority(state, event.members.voters, grace=True)
+        state.refuse(event.tag, Refusal.TOO_EARLY if is_early else Refusal.NO_MAJORITY)
     elif _largest_size(_towards(log.members, event.members)) > MEMBERS_BYTES_MAX:
         state.refuse(event.tag, Refusal.TOO_LARGE)
     else:
@@ -60,17 +61,20 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
         state.out.append(Admit(event.tag, first, state.term))
 
 
-def _can_count_majority(state: State, voters: tuple[NodeId, ...]) -> bool:
+def _can_count_majority(state: State, voters: tuple[NodeId, ...], *, grace: bool = False) -> bool:
     """Return whether these voters have a majority without those that are down or have a new disk.
 
     Otherwise the change would stop the cluster, and no further change could undo it. The ID of a
-    new disk is added only after the change is committed.
+    new disk is added only after the change is committed. With `grace`, those count as living that
+    have not answered this leader, but still have time to.
     """
     present, since = state.log.members.voters, state.now - state.config.election_timeout
     lost = [
         name
         for name, peer in state.peers.items()
-        if peer.contact <= since or not peer.has_answered or (name in present and not peer.counts)
+        if peer.contact <= since
+        or not (peer.has_answered or grace)
+        or (name in present and not peer.counts)
     ]
     return 2 * len({*voters} - {*lost}) > len(voters)
 

@@ -222,7 +222,7 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
                 "too many bytes wait for a majority or for the state machine; nothing was written: "
                 "back off, then retry"
             )
-        case Refusal.PAUSED:
+        case Refusal.PAUSED | Refusal.TOO_EARLY:
             return Overloaded(f"{refusal.reason.value}; nothing was written: back off, then retry")
         case Refusal.NO_TAKEOVER:
             return ChangeRefused(f"{refusal.reason.value}; check which server leads, then retry")

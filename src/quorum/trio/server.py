@@ -149,6 +149,7 @@ class Server:
             ValueError: an address is invalid; nothing was changed.
             ChangeRefused: another change is in progress, `expected` does not match, or so many of
                 the remaining voters are down that the cluster would stop.
+            Overloaded: a new leader still waits for an answer of one of these voters; retry.
 
         """
         for name, address in members.addresses:

@@ -140,7 +140,7 @@ def test_a_new_leader_does_not_rely_on_a_voter_that_has_not_answered_it(make_gro
     group.settle(lambda sender, to, _message: "c" not in (sender, to))
     assert "a" == group.leader()
 
-    assert [Refuse(2, Refusal.NO_MAJORITY, None)] == change(group, "a", "ac", tag=2)
+    assert [Refuse(2, Refusal.TOO_EARLY, None)] == change(group, "a", "ac", tag=2)
     assert any(isinstance(effect, Admit) for effect in change(group, "a", "ab", tag=3))
 
 

@@ -62,7 +62,7 @@ class Servers:
     def __init__(self, nursery):
         self.ports = dict(zip("abcd", free_ports(4), strict=True))
         self.at = {name: f"127.0.0.1:{port}" for name, port in self.ports.items()}
-        self.replicas, self.scopes, self._nursery = {}, {}, nursery
+        self.replicas, self.links, self.scopes, self._nursery = {}, {}, {}, nursery
 
     async def start(self, names, *, join=False, tls=None):
         first = quorum.Members(names, addresses=[(name, self.at[name]) for name in names])
@@ -71,6 +71,7 @@ class Servers:
 
     async def _serve(self, name, first, tls, task_status):
         links = quorum.TcpLinks(name, "test", listen=("127.0.0.1", self.ports[name]), tls=tls)
+        self.links[name] = links
         storage = quorum.MemoryStorage(members=first)
         opening = quorum.open_replica(name, App(), storage=storage, links=links, config=CONFIG)
         with trio.CancelScope() as self.scopes[name]:
@@ -357,3 +358,25 @@ async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, m
 
     expected = Change(2, "expired", "k", "v"), Change(4, "expired", "k", "v")
     assert await trio.to_thread.run_sync(in_thread) == expected
+
+
+async def test_a_client_removes_the_former_leader_although_a_voter_answers_late(servers):
+    """The new leader commits with the former one, before it has heard from the distant voter."""
+    await servers.start("abc")
+    async with quorum.connect(list(servers.at.values())[:3]) as client:
+        await client.do(App.add, 1)
+        old = (await client.status()).leader
+        new, distant = sorted({*"abc"} - {old})
+        links = servers.links[distant]
+        send = links.send
+
+        async def send_later(sends):
+            await trio.sleep(CONFIG.election_timeout / 4)
+            send(sends)
+
+        async with trio.open_nursery() as nursery:
+            links.send = lambda sends: nursery.start_soon(send_later, list(sends))
+            await client.transfer_leadership(new)
+            await client.remove_member(old)
+            links.send = send
+        assert old not in (await client.status()).members.voters
