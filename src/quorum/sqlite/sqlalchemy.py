@@ -104,7 +104,11 @@ class _Borrowed:
         return sql
 
     def commit(self) -> None:
-        self._end("RELEASE {0}")
+        try:
+            self._end("RELEASE {0}")
+        except sqlite3.Error as error:  # SQLAlchemy takes the writes for undone, and they are not
+            self.db.problem = self.db.problem or f"a commit has failed, which undoes all: {error}"
+            raise
 
     def _abandon(self) -> bool:
         """Return whether a generator is being closed, which the collector may do at any time.

@@ -215,6 +215,16 @@ class OrmShop(Shop):
         return item.name
 
     @command
+    def fail_to_commit(self) -> None:
+        """Roll back after a commit that has failed, because a statement was not finished."""
+        with open_connection(self.db) as connection:
+            rows = connection.exec_driver_sql(ADD("undone") + ", ('too') RETURNING id")
+            with pytest.raises(sa.exc.OperationalError, match="in progress"):
+                connection.commit()
+            rows.close()
+            connection.rollback()
+
+    @command
     def nest_sessions(self, outer_does: str) -> None:
         """Commit in a helper's session, while the caller's is open, and then roll that back."""
         with open_session(self.db) as outer:
@@ -309,6 +319,14 @@ async def test_a_connection_cannot_write_in_a_later_command(autojump_clock):
         with pytest.raises(sa.exc.ProgrammingError, match="has ended"):
             await cluster.replicas["n1"].do(Forgetful.use)
         assert [[]] * 3 == [each.names() for each in await cluster.settle()]
+
+
+async def test_the_writes_of_a_failed_commit_are_rolled_back(autojump_clock):
+    """Its savepoint is still open, and the end of the command would keep them."""
+    async with open_cluster(OrmShop) as cluster:
+        with pytest.raises(CommandFailed, match="a commit has failed"):
+            await cluster.replicas["n1"].do(OrmShop.fail_to_commit)
+        assert not await cluster.replicas["n1"].read(OrmShop.select, "SELECT * FROM items")
 
 
 @pytest.mark.parametrize("outer_does", ["write", "savepoint"])
