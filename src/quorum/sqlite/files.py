@@ -79,7 +79,16 @@ class Files:
         self._is_closed = False
         self._number = self._find_number()
         self.writer = self._connect()
-        self._delete_others()
+
+    @property
+    def path(self) -> Path:
+        """The file of the database."""
+        return self._path(self._number)
+
+    @property
+    def is_first(self) -> bool:
+        """False if the name of the file is one that only a snapshot gets."""
+        return self._number == 1
 
     def _path(self, number: int) -> Path:
         return self.directory / f"database-{number}.sqlite"
@@ -101,7 +110,7 @@ class Files:
         return last
 
     def _connect(self) -> Writer:
-        path = self._path(self._number)
+        path = self.path
         self._wal = Path(f"{path.resolve()}-wal")  # SQLite follows a symbolic link
         writer = Writer(path, self._prepare)
         with ExitStack() as on_error:
@@ -116,7 +125,8 @@ class Files:
         writer.is_guarded = self.is_durable
         return writer
 
-    def _delete_others(self) -> None:
+    def delete_others(self) -> None:
+        """Delete what the database has replaced. Call this once it is known to be ours."""
         if self.is_durable:
             RealDisk().sync_directory(self.directory)  # the name of the file that stays
         others = [path for path, number in self._own_files().items() if number != self._number]
@@ -202,7 +212,7 @@ class Files:
         """Move the write-ahead log into the database. After an error it stays as it is."""
         if shutil.disk_usage(self.directory).free < 2 * WAL_BYTES_KEPT:
             return  # that could take the space that the compaction of the Raft log needs
-        path = self._path(self._number)
+        path = self.path
         with suppress(sqlite3.Error), closing(sqlite3.Connection(path)) as other:
             other.executescript(
                 f"PRAGMA busy_timeout = {WAIT_MS};"
@@ -303,7 +313,7 @@ class Files:
             self._close_idle()
             old = self._replace_writer()
         old.dispose()
-        self._delete_others()
+        self.delete_others()
 
 
 def _check_cancelled() -> None:

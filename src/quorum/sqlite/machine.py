@@ -127,6 +127,7 @@ class DatabaseMachine(StoredSessions):
             weakref.finalize(self._commands, self._files.close)
         if not self._writer.run("SELECT 1 FROM sqlite_schema WHERE name = 'quorum_state'"):
             self._create()
+        self._files.delete_others()
         return self._load()
 
     def sync(self, index: Index) -> None:
@@ -250,14 +251,15 @@ class DatabaseMachine(StoredSessions):
     # Our own table.
 
     def _create(self) -> None:
-        writer = self._writer
-        if writer.run("SELECT 1 FROM sqlite_schema WHERE name NOT GLOB '_litestream_*'"):
+        writer, files = self._writer, self._commands.files
+        has_tables = writer.run("SELECT 1 FROM sqlite_schema WHERE name NOT GLOB '_litestream_*'")
+        if has_tables or not files.is_first:
             raise ConfigError(
-                f"{self._commands.files.directory} has an ordinary SQLite file, whose rows no "
-                f"other server would get, so nothing was started: move it away. To found a "
-                f"cluster from it, use `quorum sqlite import`"
+                f"{files.path} is an ordinary SQLite file, and no server's database, so nothing "
+                f"was started or deleted: move it away. To found a cluster from it, use "
+                f"`quorum sqlite import`"
             )
-        self._commands.files.begin()
+        files.begin()
         create_state_table(writer.run, _without_layout(self._sql_schema))
         try:
             self._change("schema", None, partial(writer.executescript, self._sql_schema))

@@ -192,6 +192,19 @@ def test_a_copy_that_is_named_by_its_date_does_not_replace_the_database(tmp_path
     assert {copy.name, "database-1.sqlite"} == {path.name for path in tmp_path.iterdir()}
 
 
+@pytest.mark.parametrize("script", ["", "CREATE TABLE old (a)"])
+def test_a_stray_file_with_a_higher_number_does_not_replace_the_database(tmp_path, script):
+    """A reader that is given the name from another server creates an empty file."""
+    with closing(start(tmp_path)) as machine:
+        apply(machine, 1, run(ADD("pear")))
+    ordinary(stray := tmp_path / "database-2.sqlite", script)
+    with closing(closed(Shop)) as machine, pytest.raises(ConfigError, match=stray.name):
+        machine.open(tmp_path)
+    stray.unlink()
+    with closing(start(tmp_path)) as machine:
+        assert ["pear"] == names(machine)
+
+
 def test_an_ordinary_file_in_the_place_of_the_database_is_refused(tmp_path):
     """Only this server would have its rows, and it would apply the whole log on top of them."""
     ordinary(tmp_path / "database-1.sqlite", "CREATE TABLE old (a); INSERT INTO old VALUES (1)")
