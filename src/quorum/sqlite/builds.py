@@ -16,10 +16,12 @@ from __future__ import annotations
 
 import platform
 import sqlite3
+from array import array
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from functools import cache
 from hashlib import blake2b
+from itertools import chain
 from typing import Any, Final, Self
 
 import cbor2
@@ -30,13 +32,27 @@ from quorum.sqlite.preparation import Prepare, call_prepare
 
 GUIDE: Final = 'see "A new build of SQLite" in docs/upgrades.md'
 
+_ROUNDING: Final = """
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
+    SELECT exp(x), ln(x), log10(x), log2(x), pow(x, 1.7), sin(x), cos(x), tan(x), asin(x / 2),
+        acos(x / 2), atan(x), atan2(x, 3), sinh(x), cosh(x), tanh(x), asinh(x), acosh(x + 1),
+        atanh(x / 3)
+    FROM (SELECT i / 1000.0 AS x FROM n)
+"""
+"""Samples the functions that SQLite takes from the C library, which picks code by the processor.
+
+Two variants of glibc differ in the last bit for about one argument of a thousand.
+"""
+
 
 @cache
 def own_build() -> str:
-    """Name this process's SQLite by its version, and a hash of source, options and processor."""
+    """Name this process's SQLite: its version, and a hash of source, options and arithmetic."""
     with closing(sqlite3.Connection(":memory:")) as db:
         facts = db.execute("SELECT sqlite_source_id()").fetchall()
         facts += db.execute("PRAGMA compile_options").fetchall()
+        if ("ENABLE_MATH_FUNCTIONS",) in facts:
+            facts.append(array("d", chain.from_iterable(db.execute(_ROUNDING))).tobytes())
     return f"{sqlite3.sqlite_version} ({_hash((facts, platform.machine()))})"
 
 

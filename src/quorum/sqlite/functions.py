@@ -46,7 +46,8 @@ class Functions:
         """Replace the functions of a connection."""
         connection.create_function("random", 0, self._random)
         connection.create_function("randomblob", 1, self._random_bytes)
-        for name in _DATE_FUNCTIONS:
+        present = {name for name, *_ in self._plain.execute("PRAGMA function_list")}
+        for name in present.intersection(_DATE_FUNCTIONS):
             connection.create_function(name, -1, partial(self._date, name), deterministic=True)
         for name, form in _CLOCKS.items():
             connection.create_function(name, 0, partial(self._clock, form))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import sqlite3
@@ -18,7 +19,7 @@ import trio
 import quorum.blocking
 from quorum import Config, ConfigError, MachineTooOld, Members, Unavailable
 from quorum.cli.app import main
-from quorum.sqlite import calls
+from quorum.sqlite import builds, calls, functions
 from tests.quorum.sqlite.shop import (
     NAMES,
     DiskCluster,
@@ -310,3 +311,27 @@ def test_a_build_that_cannot_undo_a_command_is_refused(tmp_path, monkeypatch):
         quorum.blocking.serve(Shop(), **settings),
     ):
         pass
+
+
+def test_a_date_function_that_the_build_lacks_cannot_be_indexed(monkeypatch):
+    """As `timediff` before SQLite 3.43. The table would refuse all rows from then on."""
+    monkeypatch.setitem(functions._DATE_FUNCTIONS, "of_a_later_build", 0)
+    with closing(start_machine()) as machine:
+        (result,) = apply(machine, 1, run("CREATE INDEX i ON items (of_a_later_build(name))"))
+    assert "no such function" in result.reason
+
+
+def test_the_rounding_of_mathematical_functions_is_a_part_of_the_build(monkeypatch):
+    """They come from the C library, which also chooses its code by the processor."""
+    usual = builds.own_build.__wrapped__()
+
+    class OtherLibrary(sqlite3.Connection):
+        def __init__(self, path):
+            super().__init__(path)
+            self.create_function("exp", 1, lambda x: math.exp(x) + (x == 0.529) * 2**-52)
+
+    with closing(sqlite3.Connection(":memory:")) as db:
+        has_them = ("ENABLE_MATH_FUNCTIONS",) in db.execute("PRAGMA compile_options")
+    assert usual == builds.own_build.__wrapped__()
+    monkeypatch.setattr(sqlite3, "Connection", OtherLibrary)
+    assert has_them == (usual != builds.own_build.__wrapped__())
