@@ -174,6 +174,7 @@ def test_a_database_behind_a_symbolic_link_does_not_stop_its_server(tmp_path):
 
 @pytest.mark.parametrize("name", ["database-1.bak", "database-old.sqlite", "database-02.sqlite"])
 def test_a_copy_beside_the_database_is_left_alone(tmp_path, name):
+    """Neither a start nor a snapshot deletes a name that no server gives."""
     with closing(start(tmp_path)) as machine:
         apply(machine, 1, run(ADD("pear")))
     (tmp_path / name).write_text("a copy")
@@ -184,6 +185,7 @@ def test_a_copy_beside_the_database_is_left_alone(tmp_path, name):
 
 
 def test_a_copy_that_is_named_by_its_date_does_not_replace_the_database(tmp_path):
+    """Its number is the highest, so it would be taken for the newest snapshot."""
     start(tmp_path).close()
     copy = tmp_path / "database-20260131.sqlite"
     copy.write_bytes((tmp_path / "database-1.sqlite").read_bytes())
