@@ -195,8 +195,9 @@ def _are_equal(result: Any, expected: Any) -> bool:
     with suppress(ValueError):  # the comparison of two arrays is neither true nor false
         if result == expected:
             return True
-    if type(result) is type(expected):
-        if type(result).__eq__ is object.__eq__:
+    kind: Any = type(result)
+    if kind is type(expected):
+        if kind.__eq__ is object.__eq__:
             return True
         if isinstance(result, list | tuple):
             return len(result) == len(expected) and all(map(_are_equal, result, expected))

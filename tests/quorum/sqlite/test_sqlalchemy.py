@@ -208,7 +208,7 @@ class OrmShop(Shop):
         with open_session(self.db) as session:
             session.add_all([broken := Item(name="pear"), item := Item(name="plum")])
             session.commit()
-            item.name = sa.func.upper(Item.name)
+            item.name = sa.func.upper(Item.name)  # type: ignore[assignment]
             divide = lambda it, *_: 1 / (it is not broken)
             sa.event.listen(Item, "refresh", divide)
         sa.event.remove(Item, "refresh", divide)
