@@ -164,7 +164,7 @@ def assert_arrives(model):
 )
 def test_a_field_arrives_exactly(kind, values):
     """That holds for the argument, the result and the snapshot."""
-    request = p.create_model("Request", field=(kind, ...))
+    request = p.create_model("Request", field=(type(None) if kind is None else kind, ...))
     for value in values:
         assert_arrives(request(field=value))
 
