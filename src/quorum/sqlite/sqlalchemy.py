@@ -25,6 +25,7 @@ from typing import Any, Final, TypeVar, overload
 from quorum.sqlite.connection import COMMENT, QUOTED
 from quorum.sqlite.sqlalchemy_dialect import Dialect
 from quorum.sqlite.sqlalchemy_order import ordered
+from quorum.sqlite.writer import Writer
 from quorumkit.extras import from_extra
 
 with from_extra("sqlalchemy"):
@@ -107,7 +108,8 @@ class _Borrowed:
         try:
             self._end("RELEASE {0}")
         except sqlite3.Error as error:  # SQLAlchemy takes the writes for undone, and they are not
-            self.db.problem = self.db.problem or f"a commit has failed, which undoes all: {error}"
+            if isinstance(self.db, Writer) and not self.db.problem:
+                self.db.problem = f"a commit has failed, which undoes all: {error}"
             raise
 
     def _abandon(self) -> bool:

@@ -224,6 +224,13 @@ class OrmShop(Shop):
             rows.close()
             connection.rollback()
 
+    def lose_savepoint(self) -> None:
+        """Commit in a query, after a rollback has removed the savepoint of its connection."""
+        self.db.execute("SAVEPOINT outer")
+        with open_connection(self.db) as connection:
+            connection.begin_nested().commit()
+            self.db.execute("ROLLBACK TO outer")
+
     @command
     def nest_sessions(self, outer_does: str) -> None:
         """Commit in a helper's session, while the caller's is open, and then roll that back."""
@@ -327,6 +334,13 @@ async def test_the_writes_of_a_failed_commit_are_rolled_back(autojump_clock):
         with pytest.raises(CommandFailed, match="a commit has failed"):
             await cluster.replicas["n1"].do(OrmShop.fail_to_commit)
         assert not await cluster.replicas["n1"].read(OrmShop.select, "SELECT * FROM items")
+
+
+async def test_a_failed_commit_in_a_query_raises_its_own_error(autojump_clock):
+    """A query has no writes to refuse."""
+    async with open_cluster(OrmShop) as cluster:
+        with pytest.raises(sa.exc.OperationalError, match="no such savepoint"):
+            await cluster.replicas["n1"].read(OrmShop.lose_savepoint)
 
 
 @pytest.mark.parametrize("outer_does", ["write", "savepoint"])
