@@ -98,9 +98,13 @@ class Files:
         matches = {path: _OWN_FILE.fullmatch(path.name) for path in self.directory.iterdir()}
         return {path: int(match[1]) for path, match in matches.items() if match}
 
+    def databases(self) -> dict[Path, int]:
+        """Return each database in the directory, with its number."""
+        return {path: n for path, n in self._own_files().items() if path.suffix == ".sqlite"}
+
     def _find_number(self) -> int:
         """Return the number of the database. A copy that is named by its date must not win."""
-        numbers = [n for path, n in self._own_files().items() if path.suffix == ".sqlite"] or [1]
+        numbers = list(self.databases().values()) or [1]
         first, last = min(numbers), max(numbers)
         if last - first > NUMBERS_APART_MAX:
             raise ConfigError(

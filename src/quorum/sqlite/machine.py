@@ -15,7 +15,7 @@ import re
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from enum import IntEnum
 from functools import partial
 from math import inf
@@ -127,8 +127,15 @@ class DatabaseMachine(StoredSessions):
             weakref.finalize(self._commands, self._files.close)
         if not self._writer.run("SELECT 1 FROM sqlite_schema WHERE name = 'quorum_state'"):
             self._create()
+        index, path = self._load(), self._files.path
+        for other in self._files.databases():
+            if other != path and _index_in(other) > index:  # a snapshot is never a step back
+                raise ConfigError(
+                    f"{path} is older than {other.name}, so nothing was started or deleted: "
+                    f"move the copy out of that folder"
+                )
         self._files.delete_others()
-        return self._load()
+        return index
 
     def sync(self, index: Index) -> None:
         """See `OnDisk`."""
@@ -349,6 +356,15 @@ class DatabaseMachine(StoredSessions):
 
     def _set(self, key: _Key, value: object) -> None:
         self._writer.run("REPLACE INTO quorum_state VALUES (?, ?, NULL)", key, value)
+
+
+def _index_in(path: Path) -> Index:
+    """Return the last entry that another file has; 0 if it is no readable database of a server."""
+    uri = f"{path.absolute().as_uri()}?mode=ro"
+    with suppress(sqlite3.Error), closing(sqlite3.Connection(uri, uri=True)) as db:
+        for (index,) in db.execute("SELECT value FROM quorum_state WHERE key = ?", (_Key.INDEX,)):
+            return int(index)
+    return 0
 
 
 def _without_layout(sql: str) -> str:

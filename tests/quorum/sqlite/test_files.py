@@ -207,6 +207,21 @@ def test_a_stray_file_with_a_higher_number_does_not_replace_the_database(tmp_pat
         assert ["pear"] == names(machine)
 
 
+def test_an_older_copy_with_a_higher_number_does_not_replace_the_database(tmp_path):
+    """The log may lack what was written since, so only the database would have it."""
+    start(tmp_path).close()
+    copy = tmp_path / "database-2.sqlite"
+    older = (tmp_path / "database-1.sqlite").read_bytes()
+    with closing(start(tmp_path)) as machine:
+        apply(machine, 1, run(ADD("pear")))
+    copy.write_bytes(older)
+    with closing(closed(Shop)) as machine, pytest.raises(ConfigError, match=copy.name):
+        machine.open(tmp_path)
+    copy.unlink()
+    with closing(start(tmp_path)) as machine:
+        assert ["pear"] == names(machine)
+
+
 def test_an_ordinary_file_in_the_place_of_the_database_is_refused(tmp_path):
     """Only this server would have its rows, and it would apply the whole log on top of them."""
     ordinary(tmp_path / "database-1.sqlite", "CREATE TABLE old (a); INSERT INTO old VALUES (1)")
