@@ -133,9 +133,9 @@ class Calls(Replicated[Any]):
         try:
             result = super()._apply(call, index, stamp, position)
         except sqlite3.OperationalError as error:  # from a `sqlite3.Cursor(db)`
-            if not writer.stopped_at_limit(error):
+            if not writer.is_own_fault(error):
                 raise
-            result = Failed(f"OperationalError: {writer.problem}")
+            result = Failed(f"OperationalError: {writer.judge(error)}")
         problem = writer.end_command(keep=not isinstance(result, Failed))
         if writer.must_be_in_memory or (writer.must_be_alone and not self.is_alone):
             raise MustBeAlone

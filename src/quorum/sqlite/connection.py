@@ -49,11 +49,14 @@ def watched(method: Callable[..., Any]) -> Any:
 
     def call(cursor: Cursor, *args: Any, **kwargs: Any) -> Any:
         connection: Any = cursor.connection
-        connection.before_step(cursor)
+        connection.before_step()
+        outer, connection.running = connection.running, cursor  # a function may run SQL, too
         try:
             return method(cursor, *args, **kwargs)
         except (sqlite3.Error, MemoryError) as error:
             problem = connection.judge(error)
+        finally:
+            connection.running = outer
         raise problem
 
     return call
@@ -75,6 +78,10 @@ class Cursor(sqlite3.Cursor):
 class Connection(sqlite3.Connection, ABC):
     """The common part of `Reader` and `quorum.sqlite.writer.Writer`."""
 
+    __slots__ = (  # an attribute that a call adds would outlive it
+        *("_in_call", "_is_trusted", "_opened", "_own", "_refusal", "_row_factory"),
+        *("is_guarded", "running"),
+    )
     _cursor_class: type[Cursor] = Cursor
 
     def __init__(self, path: Path, prepare: Prepare, *, mode: str) -> None:
@@ -87,6 +94,8 @@ class Connection(sqlite3.Connection, ABC):
         """False lets a test's invariants use the connection between two calls."""
         self._refusal = ""
         """The reason why a callback has made the statement under way fail."""
+        self.running: Any = None
+        """The cursor whose statement is under way."""
         self._opened: WeakSet[Any] = WeakSet()
         with ExitStack() as on_error:
             on_error.callback(self.dispose)
@@ -155,7 +164,7 @@ class Connection(sqlite3.Connection, ABC):
 
     # For cursors, and callbacks of SQLite.
 
-    def before_step(self, _cursor: Cursor) -> None:
+    def before_step(self) -> None:
         """Raise if a cursor must not run."""
         if self.is_guarded and not (self._in_call or self._is_trusted):
             raise sqlite3.ProgrammingError("the call that got this connection as `db` has ended")
@@ -208,6 +217,8 @@ for _name in _SETTERS:
 
 class Reader(Connection):
     """A read-only connection. Each query sees one state, and has SQLite's own functions."""
+
+    __slots__ = ("_is_abandoned", "_steps_left")
 
     def __init__(self, path: Path, prepare: Prepare, is_abandoned: Callable[[], bool]) -> None:
         self._is_abandoned = is_abandoned

@@ -10,6 +10,7 @@ is repeated *alone*, in a transaction of its own on a new connection, as on ever
 - SQLite counts the steps of a cached statement across its runs, also inside virtual tables. So a
   command that is not alone has a much lower limit.
 - `ROLLBACK TO` ends open statements if any command of the transaction has changed the schema.
+- A `sqlite3.Cursor(db)` that an earlier command has left open makes `DROP` find a table locked.
 - A damaged full-text index fails in another way on a connection that has used it before.
 - SQLite reports the end of the row IDs as a full disk. Alone, each statement is checked for that.
   If a single one gets there and fails, it is repeated *in memory*, where no disk can be the cause.
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import gc
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -60,6 +61,7 @@ _UNFINISHED: Final = (
 
 _FINAL_ONLY_ALONE: Final = frozenset(
     {sqlite3.SQLITE_ABORT_ROLLBACK, sqlite3.SQLITE_CORRUPT_VTAB, sqlite3.SQLITE_FULL}
+    | {sqlite3.SQLITE_LOCKED}
 )
 
 _RESERVED: Final = frozenset(
@@ -123,6 +125,12 @@ class _WriterCursor(Cursor):
 class Writer(Connection):
     """The one connection that writes a server's database."""
 
+    __slots__ = (
+        *("_added_functions", "_alters", "_changes_tables", "_configured", "_dependents"),
+        *("_dropped", "_functions", "_has_analyzed", "_in_migration", "_is_alone"),
+        *("_is_over_limit", "_may_rebuild", "_removed", "_rowid_query", "_steps_max"),
+        *("fault", "is_in_memory", "must_be_alone", "must_be_in_memory", "problem", "uncommitted"),
+    )
     _cursor_class = _WriterCursor
 
     def __init__(self, path: Path, prepare: Prepare) -> None:
@@ -154,7 +162,6 @@ class Writer(Connection):
         self._has_analyzed = False
         self._configured: set[str] = set()
         """The tables that a command has written, and that may hold a full-text index's options."""
-        self._running: Any = None
         self._steps_max: float = STEPS_MAX
         super().__init__(path, prepare, mode="rwc")
 
@@ -179,6 +186,20 @@ class Writer(Connection):
         raise sqlite3.NotSupportedError("a command must use SQL: do this in a query")
 
     backup = serialize = blobopen
+
+    def create_collation(self, name: str, compare: Callable[[str, str], int] | None, /) -> None:
+        """Let an exception undo the command. `sqlite3` can turn it into a `SystemError`."""
+
+        def guarded(left: str, right: str) -> int:
+            try:
+                return compare(left, right) if compare else 0
+            except Exception as error:  # noqa: BLE001 - the application's code
+                if is_local(error):
+                    self.fault = error
+                self.problem = self.problem or f"the collation {name} has raised {error!r}"
+                return 0
+
+        super().create_collation(name, compare and guarded)
 
     @property
     def total_changes(self) -> NoReturn:
@@ -260,10 +281,11 @@ class Writer(Connection):
         """Undo what a migration has set, so that this connection is like a new one."""
         self.run("PRAGMA legacy_alter_table = OFF")
 
-    def stopped_at_limit(self, error: Exception) -> bool:
-        """Return whether this error only tells that the command has taken too many steps."""
+    def is_own_fault(self, error: Exception) -> bool:
+        """Return whether the command has only taken too many steps, or locked a table itself."""
         code = getattr(error, "sqlite_errorcode", None)
-        return code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit
+        is_at_limit = code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit
+        return is_at_limit or code == sqlite3.SQLITE_LOCKED
 
     def abort(self) -> None:
         """End the statement under way, and refuse all others. Any thread may call this."""
@@ -281,7 +303,7 @@ class Writer(Connection):
         self._functions.begin(seed, time)
         self._steps_max, self._is_alone, self.problem = steps_max, alone, ""
         self._is_over_limit = self.must_be_alone = False
-        self._running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
+        self.running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
         self._dropped.clear()
         if alone:
             self._update_rowid_query()
@@ -290,7 +312,7 @@ class Writer(Connection):
 
     def _end(self) -> str:
         self._end_call()
-        self._running = None
+        self.running = None
         if self.fault is not None:
             raise self.fault
         if not self.in_transaction:
@@ -366,16 +388,15 @@ class Writer(Connection):
         if self._alters and self._dependents:
             self._dependents.keep_counters(self._removed)
 
-    def before_step(self, cursor: Cursor) -> None:
+    def before_step(self) -> None:
         """Raise if the command has caught an error after which it must not go on."""
         if self.fault is not None:
             raise self.fault
-        super().before_step(cursor)
+        super().before_step()
         if self._in_call and self.problem:
             raise sqlite3.NotSupportedError(self.problem)
         if self._in_call and not self.in_transaction:
             raise sqlite3.OperationalError("this command was rolled back, and cannot go on")
-        self._running = cursor
 
     def judge(self, error: Exception) -> Exception:
         """Return the exception for the command, and remember an error of this computer."""
@@ -392,7 +413,7 @@ class Writer(Connection):
             return sqlite3.OperationalError(
                 f"{error}: fetch all rows of its other statements first"
             )
-        if self.stopped_at_limit(error):
+        if self.is_own_fault(error):
             return sqlite3.OperationalError(self.problem)
         if is_local(error):
             self.fault = error
@@ -407,10 +428,10 @@ class Writer(Connection):
     # Callbacks of SQLite.
 
     def _must_stop(self) -> bool:
-        if self._is_trusted or self._running is None:
+        if self._is_trusted or self.running is None:
             return False
-        self._running.steps += PROGRESS_STEPS
-        if self._running.steps > self._steps_max:
+        self.running.steps += PROGRESS_STEPS
+        if self.running.steps > self._steps_max:
             self._is_over_limit = self.must_be_alone = True
             self.problem = too_many_steps(int(self._steps_max))
         return self._is_over_limit

@@ -121,6 +121,72 @@ def test_an_endless_statement_of_a_foreign_cursor_fails_only_its_command(monkeyp
     assert ["a", "b"] == names(machine)
 
 
+def test_a_function_that_runs_sql_does_not_lift_the_limit_of_steps(monkeypatch):
+    """Else the steps would count for its statements, each of which is short."""
+    monkeypatch.setattr(writer, "STEPS_MAX", 100_000)
+
+    class Nested(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_function("lookup", 1, lambda i: db.execute("SELECT ?", (i,)).fetchone()[0])
+
+    long = f"""
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT lookup(i) + 1 FROM n WHERE i < 1000)
+        SELECT sum({" + ".join(["i"] * 300)}) FROM n
+    """
+    (result,) = apply(start(kind=Nested), 1, run(long))
+    assert "was stopped after 100,000 steps" in result.reason
+
+
+@pytest.mark.parametrize("catch", [False, True])
+def test_a_collation_that_raises_fails_only_its_command(catch):
+    """While rows are fetched, `sqlite3` would raise `SystemError`, which stops a server."""
+
+    class Numbers(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_collation("number", lambda left, right: int(left) - int(right))
+
+    machine = start(kind=Numbers)
+    compare = run(ADD("2"), ADD("x"), f"{ROWS} WHERE name > '0' COLLATE number", catch=catch)
+    _, result = apply(machine, 1, run(ADD("1")), compare)
+    assert "the collation number has raised ValueError" in result.reason
+    assert ["1"] == names(machine)
+
+
+def test_a_foreign_cursor_locks_a_table_only_for_its_own_command():
+    """That stops no server, and one that has restarted since gets the same results."""
+    kept = []
+
+    class Locking(Shop):
+        @command
+        def lock(self, *, drop: bool) -> None:
+            kept.append(sqlite3.Cursor(self.db).execute(ROWS))
+            if drop:
+                sqlite3.Cursor(self.db).execute("DROP TABLE codes")
+
+    machine = start(kind=Locking)
+    _, result = apply(machine, 1, run(ADD("a"), ADD("b")), encode(Locking.lock, drop=True))
+    assert "table is locked" in result.reason
+    _, result = apply(machine, 3, encode(Locking.lock, drop=False), run("DROP TABLE codes"))
+    assert not isinstance(result, Failed)
+
+
+def test_a_call_cannot_add_an_attribute_to_its_connection():
+    """Later calls would see it, except on a server that has restarted."""
+
+    class Marking(Shop):
+        @command
+        def mark(self) -> None:
+            self.db.is_marked = True  # type: ignore[attr-defined]
+
+    machine = start(kind=Marking)
+    (result,) = apply(machine, 1, encode(Marking.mark))
+    assert "no attribute 'is_marked'" in result.reason
+    with pytest.raises(AttributeError, match="is_marked"):
+        machine.machine.look(lambda shop: setattr(shop.db, "is_marked", True))
+
+
 def test_an_endless_query_ends_without_a_timeout(monkeypatch):
     """So it cannot block the event loop or a thread for ever."""
     monkeypatch.setattr(connection, "QUERY_STEPS_MAX", 400_000)
