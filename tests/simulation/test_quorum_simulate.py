@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import random
 import re
 import threading
+from collections import OrderedDict
 from contextlib import suppress
 
 import pytest
@@ -112,6 +114,18 @@ def test_results_that_cannot_be_copied_or_compared_raise_no_false_alarm(make):
             return make()
 
     simulate(Unusual, workload=add_one, seeds=[1], seconds=1)
+
+
+def test_an_ordered_result_in_another_order_is_found():
+    """The order is a part of its value."""
+    rotations = itertools.count()
+
+    class Rotating(Counter):
+        def command(self, entry):
+            super().command(entry)
+            return OrderedDict.fromkeys("ab" if next(rotations) else "ba")
+
+    assert "State Machine Safety" in found_in(Rotating, workload=add_one, seeds=[1])
 
 
 def test_a_snapshot_that_no_server_would_save_is_found():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from rumor import Failed, Joined, Left, Suspected
+from rumor import Failed, Joined, Left, Overloaded, Suspected
 from rumor.testing import SimulationFailed, simulate
 
 
@@ -91,3 +91,19 @@ def test_one_application_for_all_members_is_refused():
 
     with pytest.raises(SimulationFailed, match="the same object each time"):
         simulate(lambda: shared, outcome=lambda running: True)
+
+
+def test_the_outcome_may_be_omitted():
+    """As in the other two simulations."""
+    assert simulate(Presence, seeds=[1], seconds=0, members=1)["completed"] == 1
+
+
+def test_a_failed_outcome_names_the_error_that_keeps_ending_an_application():
+    """An expected error is otherwise never shown."""
+
+    class Refused:
+        async def run(self, agent):
+            raise Overloaded("too many")
+
+    with pytest.raises(SimulationFailed, match="an application ended with Overloaded in run"):
+        simulate(Refused, outcome=lambda _running: False, seeds=[1], seconds=0, members=1)

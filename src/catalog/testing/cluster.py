@@ -112,7 +112,8 @@ class Cluster:
         `s`. `features` replace those that it had, as in an upgrade.
         """
         self.start_soon(name, *features)
-        return await _until(lambda: self.nodes.get(name), f"{name} has not joined the others")
+        problem = f"{name} has not joined the others, or has left again,"
+        return await _until(lambda: self.nodes.get(name), problem)
 
     def start_soon(self, name: str, *features: Feature) -> None:
         """Start a node as `start` does, without waiting for it."""

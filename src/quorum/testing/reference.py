@@ -201,6 +201,6 @@ def _are_equal(result: Any, expected: Any) -> bool:
             return True
         if isinstance(result, list | tuple):
             return len(result) == len(expected) and all(map(_are_equal, result, expected))
-        if isinstance(result, dict) and result.keys() == expected.keys():
+        if kind.__eq__ is dict.__eq__ and result.keys() == expected.keys():
             return all(_are_equal(value, expected[key]) for key, value in result.items())
     return repr(result) == repr(expected)  # NaN is unequal to itself

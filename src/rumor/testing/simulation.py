@@ -59,7 +59,7 @@ A = TypeVar("A", bound=Application)
 def simulate(
     application: Callable[[], A],
     *,
-    outcome: Callable[[Mapping[Name, A]], object],
+    outcome: Callable[[Mapping[Name, A]], object] | None = None,
     seeds: Iterable[int] = range(10),
     seconds: float | None = None,
     members: int = 5,
@@ -103,7 +103,7 @@ def simulate(
                 await cluster.restart(name)
             interval = INTERVAL_PERIODS * config.probe_interval
             await disturb(run, cluster, cluster.names, seconds=duration, interval=interval)
-            await cluster.converge(outcome)
+            await cluster.converge(outcome or (lambda _running: None))
 
     return run_seeds(play, seeds, expected=EXPECTED)
 
@@ -136,13 +136,16 @@ class _Cluster(Generic[A]):
             run.note_fault("crashes", f"{away} crashes, and stays away")
             await self.crash(away)
         limit = trio.current_time() + SETTLING * period + 3 * self._config.exchange_interval
-        held, error = 0, None
+        held, error, earlier = 0, None, run.interruption
         while held < REST and (held or trio.current_time() < limit):
             await trio.sleep(period)
             error = await objection(outcome, dict(self._running))
             held = 0 if error else held + 1
         if error is not None:
-            run.fail(f"Outcome: {describe(error)}", error)
+            text = f"Outcome: {describe(error)}"
+            if (ended := run.interruption) is not None and ended is not earlier:
+                text += f"\n  even after the faults an application ended with {describe(ended)}"
+            run.fail(text, error)
         await run.complete_all()
 
     async def _live(self, name: Name, *, task_status: trio.TaskStatus[None]) -> None:
