@@ -26,8 +26,11 @@ async def background_tasks() -> AsyncIterator[trio.Nursery]:
                 failure = error
             finally:
                 nursery.cancel_scope.cancel()
-    except ExceptionGroup as group:
-        raise first_error(group) from failure
+    except BaseExceptionGroup as group:
+        _, errors = group.split(trio.Cancelled)  # a cancellation comes again at each checkpoint
+        if not isinstance(errors, ExceptionGroup):
+            raise
+        raise first_error(errors) from failure
     if failure is not None:
         raise failure
 

@@ -49,3 +49,19 @@ async def test_an_error_of_a_task_ends_the_block_and_is_raised_as_it_is():
 
     with pytest.raises(ValueError, match="theirs"):
         await run()
+
+
+async def test_an_error_that_meets_a_cancellation_is_raised_as_it_is():
+    """In a group it passed the handler of a client's connection, and ended the whole client."""
+
+    async def fail() -> None:
+        outer.cancel()
+        raise ValueError("theirs")
+
+    async def run() -> None:
+        async with background_tasks() as nursery:
+            nursery.start_soon(fail)
+            await trio.sleep_forever()
+
+    with trio.CancelScope() as outer, pytest.raises(ValueError, match="theirs"):
+        await run()

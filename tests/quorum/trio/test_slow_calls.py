@@ -15,8 +15,8 @@ from benchmarks.cluster import free_ports
 from quorum import Unavailable, blocking, command, migration
 from quorum.net import client_port
 from quorum.sqlite import Database
+from quorum.trio.remote import channel, service
 from quorum.trio.remote import client as client_module
-from quorum.trio.remote import service
 from tests.quorum.sqlite.shop import until
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
@@ -172,6 +172,32 @@ async def test_the_query_of_a_watch_that_a_client_has_cancelled_is_interrupted(t
             calls.cancel_scope.cancel()
         await until(lambda: len(RUNS) == 2)
         assert RUNS == ["query", "interrupted"]
+
+
+async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path, monkeypatch):
+    """Both requests had the number 0, so the client dropped its connection."""
+    perform, connections = service.Service._perform, set()
+
+    async def greet_slowly(self, request, connection, number):
+        if request[0] == "hello":
+            connections.add(connection)
+            await trio.sleep(0.2)
+        return await perform(self, request, connection, number)
+
+    monkeypatch.setattr(service.Service, "_perform", greet_slowly)
+    monkeypatch.setattr(channel, "MEMBERS_SECONDS", 0)
+    monkeypatch.setattr(client_module, "REPEAT_SECONDS", 60)
+    async with sales(tmp_path) as (_, client):
+        connections.clear()
+        for _ in range(3):
+            RUNS.clear()
+            async with trio.open_nursery() as calls:
+                calls.start_soon(client.read, Sales.count_for_ever)
+                await until(lambda: RUNS)
+                calls.cancel_scope.cancel()
+            await until(lambda: len(RUNS) == 2)
+        assert await client.read(Sales.rows) == [("red", 1)]
+    assert len(connections) <= 1
 
 
 async def test_a_cancelled_read_is_interrupted_once_the_rest_of_its_batch_is_answered(tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Any, Final
 
@@ -283,8 +284,10 @@ class Channel:
             if not line.waiters and is_uwsgi_master():
                 self._leave(line, "the connection was idle")
                 return
+            number = next(self._numbers)  # the replies to cancellations have the number 0
+            pack = partial(protocol.pack, number, "hello", *protocol.VERSIONS)
             with suppress(ProposalError):
-                self.learn(_read_hello(await line.exchange(0, lambda: _HELLO)))
+                self.learn(_read_hello(await line.exchange(number, pack)))
 
 
 def _read_hello(reply: list[Any]) -> Members:
