@@ -195,12 +195,12 @@ def _are_equal(result: Any, expected: Any) -> bool:
     with suppress(ValueError):  # the comparison of two arrays is neither true nor false
         if result == expected:
             return True
-    kind: Any = type(result)
-    if kind is type(expected):
-        if kind.__eq__ is object.__eq__:
+    comparison: Any = type(result).__eq__
+    if type(result) is type(expected):
+        if comparison is object.__eq__:
             return True
         if isinstance(result, list | tuple):
             return len(result) == len(expected) and all(map(_are_equal, result, expected))
-        if kind.__eq__ is dict.__eq__ and result.keys() == expected.keys():
+        if comparison is dict.__eq__ and result.keys() == expected.keys():
             return all(_are_equal(value, expected[key]) for key, value in result.items())
     return repr(result) == repr(expected)  # NaN is unequal to itself

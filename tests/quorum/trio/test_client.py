@@ -366,6 +366,7 @@ async def test_a_client_removes_the_former_leader_although_a_voter_answers_late(
     async with quorum.connect(list(servers.at.values())[:3]) as client:
         await client.do(App.add, 1)
         old = (await client.status()).leader
+        assert old is not None
         new, distant = sorted({*"abc"} - {old})
         links = servers.links[distant]
         send = links.send
