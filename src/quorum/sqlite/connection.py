@@ -53,7 +53,7 @@ def watched(method: Callable[..., Any]) -> Any:
         outer, connection.running = connection.running, cursor  # a function may run SQL, too
         try:
             return method(cursor, *args, **kwargs)
-        except (sqlite3.Error, MemoryError) as error:
+        except (sqlite3.Error, MemoryError, SystemError, UnicodeDecodeError) as error:
             problem = connection.judge(error)
         finally:
             connection.running = outer
@@ -111,8 +111,10 @@ class Connection(sqlite3.Connection, ABC):
 
     # For the application.
 
-    def cursor(self) -> Cursor:  # type: ignore[override]
+    def cursor(self, factory: object = sqlite3.Cursor) -> Cursor:  # type: ignore[override]
         """Return a cursor, which is closed at the end of the call."""
+        if factory is not sqlite3.Cursor:
+            raise sqlite3.NotSupportedError("a cursor cannot have its own class: set `row_factory`")
         cursor = self._cursor_class(self)
         cursor.row_factory = self.row_factory
         self._opened.add(cursor)

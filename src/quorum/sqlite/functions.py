@@ -27,6 +27,9 @@ _LOCAL_FUNCTIONS: Final = {
 }
 """Functions that describe one server, and their numbers of arguments."""
 
+REPLACED: Final = frozenset({"random", "randomblob", *_DATE_FUNCTIONS, *_CLOCKS, *_LOCAL_FUNCTIONS})
+"""The names of the functions that a command's connection replaces."""
+
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 

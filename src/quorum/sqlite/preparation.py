@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from quorum.errors import ConfigError
+from quorum.sqlite.functions import REPLACED
 
 Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
 """See `Database.prepare_connection`."""
@@ -73,6 +74,8 @@ class _Restricted:
 
     def __init__(self, db: sqlite3.Connection, created: Callable[[str], None]) -> None:
         def create(method: str, name: str, *args: Any, **kwargs: Any) -> None:
+            if name.lower() in REPLACED:  # only queries would call it
+                raise _refusal(f"the name {name} for a function")
             getattr(db, method)(name, *args, **kwargs)
             created(name.lower())
 

@@ -12,6 +12,7 @@ is repeated *alone*, in a transaction of its own on a new connection, as on ever
 - `ROLLBACK TO` ends open statements if any command of the transaction has changed the schema.
 - A `sqlite3.Cursor(db)` that an earlier command has left open makes `DROP` find a table locked.
 - A damaged full-text index fails in another way on a connection that has used it before.
+- If a collation gets text that is not UTF-8, the error depends on when the steps are counted.
 - SQLite reports the end of the row IDs as a full disk. Alone, each statement is checked for that.
   If a single one gets there and fails, it is repeated *in memory*, where no disk can be the cause.
 """
@@ -27,7 +28,7 @@ from types import SimpleNamespace
 from typing import Any, Final, NoReturn
 
 from quorum.errors import MachineFailed
-from quorum.machine.local_errors import is_local
+from quorum.machine.local_errors import is_local, raise_if_local
 from quorum.sqlite.connection import (
     DESCRIBING_PRAGMAS,
     PROGRESS_STEPS,
@@ -61,8 +62,11 @@ _UNFINISHED: Final = (
 
 _FINAL_ONLY_ALONE: Final = frozenset(
     {sqlite3.SQLITE_ABORT_ROLLBACK, sqlite3.SQLITE_CORRUPT_VTAB, sqlite3.SQLITE_FULL}
-    | {sqlite3.SQLITE_LOCKED}
+    | {sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_LOCKED_VTAB}
 )
+
+_UNDECODABLE: Final = "a collation could not be called: look for text that is not UTF-8"
+_AGGREGATE_METHODS: Final = ("step", "finalize", "value", "inverse")
 
 _RESERVED: Final = frozenset(
     {"quorum_state", "quorum_command", "dbstat", "sqlite_dbpage", "sqlite_stmt"}
@@ -187,15 +191,26 @@ class Writer(Connection):
 
     backup = serialize = blobopen
 
+    def create_function(self, name: str, narg: int, func: Any, **options: Any) -> None:
+        """See `_guard`."""
+        super().create_function(name, narg, func and self._guard(func), **options)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
+        """See `_guard`."""
+        super().create_aggregate(name, n_arg, self._guard_class(aggregate_class))
+
+    def create_window_function(self, name: str, count: int, aggregate_class: Any, /) -> None:
+        """See `_guard`."""
+        super().create_window_function(name, count, self._guard_class(aggregate_class))
+
     def create_collation(self, name: str, compare: Callable[[str, str], int] | None, /) -> None:
         """Let an exception undo the command. `sqlite3` can turn it into a `SystemError`."""
+        call = compare and self._guard(compare)
 
         def guarded(left: str, right: str) -> int:
             try:
-                return compare(left, right) if compare else 0
+                return call(left, right) if call else 0
             except Exception as error:  # noqa: BLE001 - the application's code
-                if is_local(error):
-                    self.fault = error
                 self.problem = self.problem or f"the collation {name} has raised {error!r}"
                 return 0
 
@@ -285,7 +300,8 @@ class Writer(Connection):
         """Return whether the command has only taken too many steps, or locked a table itself."""
         code = getattr(error, "sqlite_errorcode", None)
         is_at_limit = code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit
-        return is_at_limit or code == sqlite3.SQLITE_LOCKED
+        is_locked = code in (sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_LOCKED_VTAB)
+        return is_at_limit or is_locked or str(error).endswith("SQL statements in progress")
 
     def abort(self) -> None:
         """End the statement under way, and refuse all others. Any thread may call this."""
@@ -401,7 +417,8 @@ class Writer(Connection):
     def judge(self, error: Exception) -> Exception:
         """Return the exception for the command, and remember an error of this computer."""
         code = getattr(error, "sqlite_errorcode", None)
-        if code in _FINAL_ONLY_ALONE and self._in_call and not self._is_alone:
+        is_garbled = self._is_garbled(error)
+        if (code in _FINAL_ONLY_ALONE or is_garbled) and self._in_call and not self._is_alone:
             self.must_be_alone, self.problem = True, "this attempt has ended, and is repeated"
             return sqlite3.OperationalError(self.problem)
         if code == sqlite3.SQLITE_FULL and self._may_have_used_last_rowid():
@@ -415,10 +432,23 @@ class Writer(Connection):
             )
         if self.is_own_fault(error):
             return sqlite3.OperationalError(self.problem)
+        if is_garbled and is_local(error):
+            self.problem = _UNDECODABLE
+            return sqlite3.NotSupportedError(self.problem)
         if is_local(error):
             self.fault = error
             return error
         return super().judge(error)
+
+    def _is_garbled(self, error: Exception) -> bool:
+        """Return whether this may come from a collation whose text `sqlite3` could not decode.
+
+        That exception stays pending, and makes the next callback or the caller fail.
+        """
+        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_INTERRUPT:
+            return self.fault is None and not self._is_over_limit
+        cause = error.__cause__ if isinstance(error, SystemError) else error
+        return isinstance(cause, UnicodeDecodeError)
 
     def _may_have_used_last_rowid(self) -> bool:
         """Return whether a command has `AUTOINCREMENT`. A migration is never repeated."""
@@ -426,6 +456,29 @@ class Writer(Connection):
         return has_counters and self._in_call and not self._in_migration
 
     # Callbacks of SQLite.
+
+    def _guard(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Remember an error of this computer, which `sqlite3` would report like any other."""
+
+        def guarded(*args: Any) -> Any:
+            try:
+                return function(*args)
+            except Exception as error:
+                try:
+                    raise_if_local(error)
+                except Exception as local:  # noqa: BLE001 - one of many classes
+                    self.fault = self.fault or local
+                raise
+
+        return guarded
+
+    def _guard_class(self, kind: Any) -> Any:
+        def create() -> SimpleNamespace:
+            made = kind()
+            names = [name for name in _AGGREGATE_METHODS if hasattr(made, name)]
+            return SimpleNamespace(**{name: self._guard(getattr(made, name)) for name in names})
+
+        return kind and self._guard(create)
 
     def _must_stop(self) -> bool:
         if self._is_trusted or self.running is None:

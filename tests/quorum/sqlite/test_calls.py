@@ -172,6 +172,85 @@ def test_a_foreign_cursor_locks_a_table_only_for_its_own_command():
     assert not isinstance(result, Failed)
 
 
+@pytest.mark.parametrize("first", ["", "SELECT 1 UNION ALL"])
+@pytest.mark.parametrize("rows", [10, 30_000])
+def test_text_that_a_collation_cannot_get_fails_only_its_command(first, rows):
+    """`sqlite3` reports that in several ways, also as an interrupt."""
+
+    class Sorted(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_collation("length", lambda left, right: len(left) - len(right))
+
+    compare = f"""
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
+        {first} SELECT count(*) FROM n WHERE CAST(x'e9' AS TEXT) || i > '' COLLATE length
+    """
+    machine = start(kind=Sorted)
+    _, result = apply(machine, 1, run(ADD("a")), run(ADD("b"), compare))
+    assert "utf-8" in result.reason.lower()
+    assert ["a"] == names(machine)
+
+
+@pytest.mark.parametrize("call", ["plain(1)", "total_of(1)", "running(1) OVER ()"])
+def test_an_error_of_the_machine_in_a_function_is_no_result(call):
+    """Else the command would fail only on this server, which would go on without its rows."""
+
+    def fail(*_: object) -> None:
+        raise OSError(24, "Too many open files")
+
+    class Failing(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            kind = type("Total", (), {"step": fail})
+            db.create_function("plain", 1, fail)
+            db.create_aggregate("total_of", 1, kind)
+            db.create_window_function("running", 1, kind)
+
+    with pytest.raises(OSError, match="Too many open files"):
+        apply(start(kind=Failing), 1, run(f"SELECT {call}", catch=True))
+
+
+@pytest.mark.parametrize(
+    ("opened", "blocked"),
+    [
+        ("SELECT * FROM boxes", "UPDATE boxes SET high = 2"),
+        ("UPDATE items SET id = id RETURNING id", "SAVEPOINT other"),
+    ],
+)
+def test_a_foreign_cursor_that_is_in_its_own_way_fails_only_its_command(opened, blocked):
+    class Blocking(Shop):
+        @command
+        def block(self) -> None:
+            cursor = self.db.execute(opened)
+            sqlite3.Cursor(self.db).execute(blocked)
+            cursor.close()
+
+    boxes = "CREATE VIRTUAL TABLE boxes USING rtree(id, low, high)"
+    fill = run(ADD("a"), boxes, "INSERT INTO boxes VALUES (1, 0, 1), (2, 0, 1)")
+    _, result = apply(start(kind=Blocking), 1, fill, encode(Blocking.block))
+    assert "fetch all rows of its other statements first" in result.reason
+
+
+def test_a_function_that_commands_would_not_call_is_refused():
+    class Dice(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            db.create_function("RANDOM", 0, lambda: 4)
+
+    with pytest.raises(ConfigError, match="the name RANDOM for a function"):
+        start(kind=Dice)
+
+
+def test_a_cursor_can_have_only_the_class_of_sqlite3():
+    def query(shop: Shop) -> None:
+        assert [(1,)] == shop.db.cursor(sqlite3.Cursor).execute("SELECT 1").fetchall()
+        shop.db.cursor(type("Own", (sqlite3.Cursor,), {}))
+
+    with pytest.raises(sqlite3.NotSupportedError, match="cannot have its own class"):
+        start().machine.look(query)
+
+
 def test_a_call_cannot_add_an_attribute_to_its_connection():
     """Later calls would see it, except on a server that has restarted."""
 
