@@ -219,6 +219,8 @@ def test_an_error_of_the_machine_in_a_function_is_no_result(call):
     ],
 )
 def test_a_foreign_cursor_that_is_in_its_own_way_fails_only_its_command(opened, blocked):
+    """SQLite reports that as a lock, which would stop a server."""
+
     class Blocking(Shop):
         @command
         def block(self) -> None:
@@ -233,6 +235,8 @@ def test_a_foreign_cursor_that_is_in_its_own_way_fails_only_its_command(opened, 
 
 
 def test_a_function_that_commands_would_not_call_is_refused():
+    """Only queries would get the application's `random`."""
+
     class Dice(Shop):
         @classmethod
         def prepare_connection(cls, db: sqlite3.Connection) -> None:
@@ -243,6 +247,8 @@ def test_a_function_that_commands_would_not_call_is_refused():
 
 
 def test_a_cursor_can_have_only_the_class_of_sqlite3():
+    """The errors and steps of another class would not be watched."""
+
     def query(shop: Shop) -> None:
         assert [(1,)] == shop.db.cursor(sqlite3.Cursor).execute("SELECT 1").fetchall()
         shop.db.cursor(type("Own", (sqlite3.Cursor,), {}))
