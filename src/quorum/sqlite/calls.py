@@ -7,7 +7,6 @@ back, if a wrong clock has moved it into the future.
 
 from __future__ import annotations
 
-import sqlite3
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -102,7 +101,7 @@ class Calls(Replicated[Any]):
         if not self.builds.is_paused and (obstacle := self._obstacle):
             raise Unavailable(f"{obstacle}: ask another server, or {GUIDE}")
         with self.files.reading() as reader:
-            return question(bound(self.state, db=reader))
+            return question(bound(self.state, db=reader.handle))
 
     # Commands.
 
@@ -130,12 +129,7 @@ class Calls(Replicated[Any]):
         writer = self.files.writer
         self.files.begin()
         writer.begin_command(f"entry {index} {stamp} {position}", self.time, alone=self.is_alone)
-        try:
-            result = super()._apply(call, index, stamp, position)
-        except sqlite3.OperationalError as error:  # from a `sqlite3.Cursor(db)`
-            if not writer.is_own_fault(error):
-                raise
-            result = Failed(f"OperationalError: {writer.judge(error)}")
+        result = super()._apply(call, index, stamp, position)
         problem = writer.end_command(keep=not isinstance(result, Failed))
         if writer.must_be_in_memory or (writer.must_be_alone and not self.is_alone):
             raise MustBeAlone

@@ -1,7 +1,7 @@
-"""The connections that an application's methods get as `self.db`, and the one for queries.
+"""What the connections behind `self.db` have in common, and the one for queries.
 
 A connection serves many calls, so nothing that one call opens or sets may outlive it. Cursors are
-closed at its end. Settings are refused; see `quorum.sqlite.preparation` for the exceptions.
+closed at its end. Its handle refuses settings; `quorum.sqlite.preparation` has the exceptions.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
 
+from quorum.sqlite.handle import OUTLIVES, Handle
 from quorum.sqlite.preparation import Prepare, call_prepare
 
 STEPS_MAX: Final = 200_000_000
@@ -32,13 +33,6 @@ DESCRIBING_PRAGMAS: Final = frozenset(
 )
 """Pragmas whose argument names a table or an index. They set nothing."""
 
-_SETTERS: Final = (
-    *("create_function", "create_aggregate", "create_window_function", "create_collation"),
-    *("set_authorizer", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
-    *("enable_load_extension", "load_extension", "deserialize", "interrupt", "close"),
-)
-_OUTLIVES: Final = "would outlive this call: see what `prepare_connection` may set"
-
 QUOTED: Final = r""""[^"]*"|'[^']*'|`[^`]*`|\[[^\]]*\]"""
 COMMENT: Final = r"--[^\n]*|/\*(?s:.*?)\*/"
 """Patterns for a string or a quoted name, and for a comment. Neither has SQL in it."""
@@ -48,7 +42,7 @@ def watched(method: Callable[..., Any]) -> Any:
     """Wrap a method of a cursor, so that its connection sees each error before the caller does."""
 
     def call(cursor: Cursor, *args: Any, **kwargs: Any) -> Any:
-        connection: Any = cursor.connection
+        connection = cursor._owner  # noqa: SLF001 - this becomes its method
         connection.before_step()
         outer, connection.running = connection.running, cursor  # a function may run SQL, too
         try:
@@ -65,6 +59,8 @@ def watched(method: Callable[..., Any]) -> Any:
 class Cursor(sqlite3.Cursor):
     """A cursor of a `Connection`."""
 
+    _owner: Any
+    connection: Any = property(lambda self: self._owner.handle)
     execute = watched(sqlite3.Cursor.execute)
     executemany = watched(sqlite3.Cursor.executemany)
 
@@ -78,16 +74,14 @@ class Cursor(sqlite3.Cursor):
 class Connection(sqlite3.Connection, ABC):
     """The common part of `Reader` and `quorum.sqlite.writer.Writer`."""
 
-    __slots__ = (  # an attribute that a call adds would outlive it
-        *("_in_call", "_is_trusted", "_opened", "_own", "_refusal", "_row_factory"),
-        *("is_guarded", "running"),
-    )
     _cursor_class: type[Cursor] = Cursor
 
     def __init__(self, path: Path, prepare: Prepare, *, mode: str) -> None:
         # Tracers replace `sqlite3.connect` by a function that returns a proxy, so it is never used.
         uri = f"{path.absolute().as_uri()}?mode={mode}"
         super().__init__(uri, uri=True, isolation_level=None, check_same_thread=False)
+        self.handle: Any = self
+        """What the application sees. Only `prepare_connection` can reach the connection itself."""
         self._own = sqlite3.Cursor(self)
         self._is_trusted, self._in_call = True, False
         self.is_guarded = True
@@ -101,9 +95,9 @@ class Connection(sqlite3.Connection, ABC):
             on_error.callback(self.dispose)
             self._set_up(prepare)
             on_error.pop_all()
-        super().set_progress_handler(self._must_stop, PROGRESS_STEPS)
-        super().set_authorizer(self._authorize)
-        self._is_trusted = False
+        self.set_progress_handler(self._must_stop, PROGRESS_STEPS)
+        self.set_authorizer(self._authorize)
+        self.handle, self._is_trusted = Handle(self), False
 
     def _set_up(self, prepare: Prepare) -> None:
         self._own.execute("PRAGMA temp_store = MEMORY")  # only the data directory may be writable
@@ -116,7 +110,7 @@ class Connection(sqlite3.Connection, ABC):
         if factory is not sqlite3.Cursor:
             raise sqlite3.NotSupportedError("a cursor cannot have its own class: set `row_factory`")
         cursor = self._cursor_class(self)
-        cursor.row_factory = self.row_factory
+        cursor._owner, cursor.row_factory = self, self.row_factory  # noqa: SLF001 - our cursor
         self._opened.add(cursor)
         return cursor
 
@@ -152,7 +146,7 @@ class Connection(sqlite3.Connection, ABC):
     def dispose(self) -> None:
         """Close the connection, and roll back what is not committed."""
         self._end_call()  # while a cursor has a statement, SQLite would keep the transaction
-        super().close()
+        self.close()
 
     def _begin_call(self) -> None:
         self._in_call = True
@@ -203,24 +197,8 @@ class Connection(sqlite3.Connection, ABC):
         """Count `PROGRESS_STEPS` steps, and return whether the statement is to be interrupted."""
 
 
-def _only_when_prepared(name: str) -> Callable[..., Any]:
-    def call(connection: Connection, *args: Any, **kwargs: Any) -> Any:
-        if not connection._is_trusted:  # noqa: SLF001 - this becomes its method
-            raise sqlite3.NotSupportedError(f"the effect of {name}() {_OUTLIVES}")
-        return getattr(sqlite3.Connection, name)(connection, *args, **kwargs)
-
-    return call
-
-
-for _name in _SETTERS:
-    if hasattr(sqlite3.Connection, _name):  # that depends on the build of Python
-        setattr(Connection, _name, _only_when_prepared(_name))
-
-
 class Reader(Connection):
     """A read-only connection. Each query sees one state, and has SQLite's own functions."""
-
-    __slots__ = ("_is_abandoned", "_steps_left")
 
     def __init__(self, path: Path, prepare: Prepare, is_abandoned: Callable[[], bool]) -> None:
         self._is_abandoned = is_abandoned
@@ -231,9 +209,6 @@ class Reader(Connection):
         """Do nothing: the transaction ends with the query."""
 
     rollback = commit
-
-    def __exit__(self, *_: object) -> Any:
-        """Do nothing, like `commit`."""
 
     def blobopen(self, *args: Any, **kwargs: Any) -> sqlite3.Blob:
         """Return a blob, which is closed at the end of the query."""
@@ -251,8 +226,9 @@ class Reader(Connection):
     def end_query(self) -> bool:
         """Release that state. Return False if a statement still has it."""
         self._end_call()
-        # An interrupt has no effect unless a statement is open, as that of `sqlite3.Cursor(db)` is.
-        sqlite3.Connection.interrupt(self)
+        # An interrupt has no effect unless a statement is open. That of a cursor can be, if the
+        # garbage collector has cleared our weak reference, and has not freed the cursor yet.
+        self.interrupt()
         try:
             self.run("ROLLBACK")
         except sqlite3.Error:
@@ -265,10 +241,10 @@ class Reader(Connection):
         if action == sqlite3.SQLITE_TRANSACTION:
             return "a query is one transaction, which ends when it returns"
         if action == sqlite3.SQLITE_ATTACH:
-            return f"ATTACH {_OUTLIVES}"
+            return f"ATTACH {OUTLIVES}"
         is_setting = action == sqlite3.SQLITE_PRAGMA and second is not None
         if is_setting and (first or "").lower() not in DESCRIBING_PRAGMAS:
-            return f"PRAGMA {first} {_OUTLIVES}"
+            return f"PRAGMA {first} {OUTLIVES}"
         return ""
 
     def _must_stop(self) -> bool:

@@ -9,6 +9,7 @@ from quorum.machine.sessions import Sessions
 from quorum.objects.commands import command
 from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite.calls import Calls, bound
+from quorum.sqlite.handle import connection_of
 from quorum.sqlite.machine import DatabaseMachine
 from quorum.sqlite.preparation import call_prepare
 
@@ -76,7 +77,7 @@ class Database:
         """Return an object with a copy of the database in memory, as `Cluster.settle` does."""
         copy = _Copy(":memory:", check_same_thread=False)
         copy.row_factory = call_prepare(self.prepare_connection, copy)
-        sqlite3.Connection.backup(self.db, copy)
+        sqlite3.Connection.backup(connection_of(self.db), copy)
         return bound(self, db=copy)
 
 

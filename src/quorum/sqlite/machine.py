@@ -253,7 +253,7 @@ class DatabaseMachine(StoredSessions):
     def _reconnect(self) -> None:
         commands = self._commands
         commands.files.reconnect()
-        commands.state = bound(commands.state, db=self._writer, _calls=commands)
+        commands.state = bound(commands.state, db=self._writer.handle, _calls=commands)
 
     # Our own table.
 
@@ -295,7 +295,7 @@ class DatabaseMachine(StoredSessions):
             raise MachineTooOld(f"this server stops, and needs its earlier release: {problem}")
         if values.get(_Key.INDEXED_BY) != commands.build:
             self._reindex()
-        commands.state = bound(commands.state, db=writer, _calls=commands)
+        commands.state = bound(commands.state, db=writer.handle, _calls=commands)
         commands.time = values[_Key.TIME]
         commands.builds = self._saved_builds = Builds.from_bytes(values[_Key.BUILDS])
         commands.in_force, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]

@@ -18,10 +18,8 @@ Prepare: TypeAlias = Callable[[sqlite3.Connection], None]
 """See `Database.prepare_connection`."""
 
 _CREATORS: Final = ("create_function", "create_aggregate", "create_window_function")
-_METHODS: Final = frozenset(
-    {"enable_load_extension", "load_extension", "set_trace_callback"}
-    | {"cursor", "execute", "executescript"}
-)
+_SETTERS: Final = ("enable_load_extension", "load_extension", "set_trace_callback")
+_METHODS: Final = (*_SETTERS, "cursor", "execute", "executescript")
 _PRAGMAS: Final = frozenset({"cache_size", "temp_store", "recursive_triggers"})
 """Two decide how much memory is used. Without the third, `REPLACE` runs no delete trigger."""
 
@@ -48,16 +46,18 @@ def call_prepare(
         return sqlite3.SQLITE_DENY
 
     restricted: Any = _Restricted(db, created)
-    sqlite3.Connection.set_authorizer(db, authorize)
+    db.set_authorizer(authorize)
     try:
         prepare(restricted)
     except sqlite3.Error as error:
         if refused:
             raise _refusal(refused[-1]) from error
         raise
-    sqlite3.Connection.set_authorizer(db, None)
+    db.set_authorizer(None)
     if hasattr(sqlite3.Connection, "enable_load_extension"):  # that depends on the build of Python
-        sqlite3.Connection.enable_load_extension(db, False)
+        db.enable_load_extension(False)
+    for name in (*_CREATORS, *_SETTERS, "create_collation"):  # a function may have kept `db`
+        vars(restricted).pop(name, None)
     return restricted.row_factory
 
 

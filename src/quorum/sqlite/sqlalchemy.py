@@ -23,6 +23,7 @@ from functools import cache
 from typing import Any, Final, TypeVar, overload
 
 from quorum.sqlite.connection import COMMENT, QUOTED
+from quorum.sqlite.handle import connection_of
 from quorum.sqlite.sqlalchemy_dialect import Dialect
 from quorum.sqlite.sqlalchemy_order import ordered
 from quorum.sqlite.writer import Writer
@@ -72,7 +73,7 @@ class _Borrowed:
     def borrow(self, _record: object, proxy: object) -> None:
         """Begin to use the database of the call under way."""
         self.db, self._proxy = _db.get(), weakref.ref(proxy)
-        self._uncommitted = getattr(self.db, "uncommitted", {})
+        self._uncommitted = getattr(connection_of(self.db), "uncommitted", {})
 
     def __getattr__(self, name: str) -> Any:
         """Leave all else to `db`, which refuses what would outlive the call."""
@@ -94,7 +95,8 @@ class _Borrowed:
         words = _NO_KEYWORDS.sub(" ", sql)
         if _BEGINS.match(words) or (words.startswith("ROLLBACK") and self._abandon()):
             return ""
-        if getattr(self.db, "uncommitted", self._uncommitted) is not self._uncommitted:
+        current = getattr(connection_of(self.db), "uncommitted", self._uncommitted)
+        if current is not self._uncommitted:
             raise sqlite3.ProgrammingError("the command that opened this connection has ended")
         if self.db and self not in self._uncommitted and not _ONLY_READS.match(words):
             if self._uncommitted:
@@ -108,8 +110,9 @@ class _Borrowed:
         try:
             self._end("RELEASE {0}")
         except sqlite3.Error as error:  # SQLAlchemy takes the writes for undone, and they are not
-            if isinstance(self.db, Writer) and not self.db.problem:
-                self.db.problem = f"a commit has failed, which undoes all: {error}"
+            writer = connection_of(self.db)
+            if isinstance(writer, Writer) and not writer.problem:
+                writer.problem = f"a commit has failed, which undoes all: {error}"
             raise
 
     def _abandon(self) -> bool:

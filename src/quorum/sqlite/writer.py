@@ -10,7 +10,7 @@ is repeated *alone*, in a transaction of its own on a new connection, as on ever
 - SQLite counts the steps of a cached statement across its runs, also inside virtual tables. So a
   command that is not alone has a much lower limit.
 - `ROLLBACK TO` ends open statements if any command of the transaction has changed the schema.
-- A `sqlite3.Cursor(db)` that an earlier command has left open makes `DROP` find a table locked.
+- An earlier command's cursor that the garbage collector is about to free can lock a table.
 - A damaged full-text index fails in another way on a connection that has used it before.
 - If a collation gets text that is not UTF-8, the error depends on when the steps are counted.
 - SQLite reports the end of the row IDs as a full disk. Alone, each statement is checked for that.
@@ -19,13 +19,12 @@ is repeated *alone*, in a transaction of its own on a new connection, as on ever
 
 from __future__ import annotations
 
-import gc
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, SupportsIndex
 
 from quorum.errors import MachineFailed
 from quorum.machine.local_errors import is_local, raise_if_local
@@ -105,7 +104,7 @@ class _WriterCursor(Cursor):
         return self._start(Cursor.executemany, sql, parameters)
 
     def _start(self, method: Any, sql: str, parameters: Any) -> Any:
-        writer: Any = self.connection
+        writer = self._owner
         self.steps = 0
         writer.before_statement()
         if tables := possible_shadow_targets(sql):
@@ -116,8 +115,7 @@ class _WriterCursor(Cursor):
 
     @watched
     def _refuse_shadow_tables(self, tables: Iterable[str]) -> None:
-        writer: Any = self.connection
-        if problem := shadow_problem(writer.run, tables):
+        if problem := shadow_problem(self._owner.run, tables):
             raise sqlite3.NotSupportedError(problem)
 
     fetchone = watched(sqlite3.Cursor.fetchone)
@@ -129,12 +127,6 @@ class _WriterCursor(Cursor):
 class Writer(Connection):
     """The one connection that writes a server's database."""
 
-    __slots__ = (
-        *("_added_functions", "_alters", "_changes_tables", "_configured", "_dependents"),
-        *("_dropped", "_functions", "_has_analyzed", "_in_migration", "_is_alone"),
-        *("_is_over_limit", "_may_rebuild", "_removed", "_rowid_query", "_steps_max"),
-        *("fault", "is_in_memory", "must_be_alone", "must_be_in_memory", "problem", "uncommitted"),
-    )
     _cursor_class = _WriterCursor
 
     def __init__(self, path: Path, prepare: Prepare) -> None:
@@ -187,9 +179,11 @@ class Writer(Connection):
 
     def blobopen(self, *_args: Any, **_kwargs: Any) -> NoReturn:
         """Refuse access that bypasses SQL, whose errors and results could differ by server."""
-        raise sqlite3.NotSupportedError("a command must use SQL: do this in a query")
+        raise sqlite3.NotSupportedError(
+            "a command must use SQL: blobopen, backup, serialize and iterdump are for queries"
+        )
 
-    backup = serialize = blobopen
+    backup = serialize = iterdump = blobopen
 
     def create_function(self, name: str, narg: int, func: Any, **options: Any) -> None:
         """See `_guard`."""
@@ -203,11 +197,13 @@ class Writer(Connection):
         """See `_guard`."""
         super().create_window_function(name, count, self._guard_class(aggregate_class))
 
-    def create_collation(self, name: str, compare: Callable[[str, str], int] | None, /) -> None:
+    def create_collation(
+        self, name: str, compare: Callable[[str, str], SupportsIndex] | None, /
+    ) -> None:
         """Let an exception undo the command. `sqlite3` can turn it into a `SystemError`."""
         call = compare and self._guard(compare)
 
-        def guarded(left: str, right: str) -> int:
+        def guarded(left: str, right: str) -> SupportsIndex:
             try:
                 return call(left, right) if call else 0
             except Exception as error:  # noqa: BLE001 - the application's code
@@ -280,7 +276,7 @@ class Writer(Connection):
             self._in_migration, self._dependents = False, None
             problem = self.end_command(keep=True)
             self.reset_pragmas()
-            sqlite3.Connection.set_authorizer(self, self._authorize)  # for cached statements, too
+            self.set_authorizer(self._authorize)  # for cached statements, too
         if problem := problem or dependents.problem(self._removed, may_rebuild=self._may_rebuild):
             raise sqlite3.NotSupportedError(problem)
         dependents.keep_counters(self._removed)
@@ -296,18 +292,11 @@ class Writer(Connection):
         """Undo what a migration has set, so that this connection is like a new one."""
         self.run("PRAGMA legacy_alter_table = OFF")
 
-    def is_own_fault(self, error: Exception) -> bool:
-        """Return whether the command has only taken too many steps, or locked a table itself."""
-        code = getattr(error, "sqlite_errorcode", None)
-        is_at_limit = code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit
-        is_locked = code in (sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_LOCKED_VTAB)
-        return is_at_limit or is_locked or str(error).endswith("SQL statements in progress")
-
     def abort(self) -> None:
         """End the statement under way, and refuse all others. Any thread may call this."""
         self.fault = MachineFailed("the server has stopped")
         with suppress(sqlite3.ProgrammingError):  # it is closed already
-            sqlite3.Connection.interrupt(self)
+            self.interrupt()
 
     def dispose(self) -> None:
         """See `Connection.dispose`."""
@@ -319,8 +308,6 @@ class Writer(Connection):
         self._functions.begin(seed, time)
         self._steps_max, self._is_alone, self.problem = steps_max, alone, ""
         self._is_over_limit = self.must_be_alone = False
-        self.running = SimpleNamespace(steps=0)  # counts for a `sqlite3.Cursor(db)`
-        self._dropped.clear()
         if alone:
             self._update_rowid_query()
         self.run("SAVEPOINT quorum_command")
@@ -328,7 +315,6 @@ class Writer(Connection):
 
     def _end(self) -> str:
         self._end_call()
-        self.running = None
         if self.fault is not None:
             raise self.fault
         if not self.in_transaction:
@@ -360,13 +346,7 @@ class Writer(Connection):
     def _release(self, *, keep: bool) -> None:
         if not keep:
             self.run("ROLLBACK TO quorum_command")
-        try:
-            self.run("RELEASE quorum_command")
-        except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
-                raise
-            self._close_foreign_cursors()
-            self.run("RELEASE quorum_command")
+        self.run("RELEASE quorum_command")
 
     def _reload_statistics(self) -> None:
         """Plan statements by the statistics in the file. A rollback leaves others in memory."""
@@ -381,12 +361,6 @@ class Writer(Connection):
             ((version,),) = self.run("PRAGMA schema_version")
             self.run(f"PRAGMA schema_version = {version + 1}")
             self._reload_statistics()
-
-    def _close_foreign_cursors(self) -> None:
-        """Close the cursors that were made by `sqlite3.Cursor(db)`, of which we know nothing."""
-        for each in gc.get_referrers(self):
-            if isinstance(each, sqlite3.Cursor) and each is not self._own:
-                each.close()
 
     # For cursors.
 
@@ -430,7 +404,7 @@ class Writer(Connection):
             return sqlite3.OperationalError(
                 f"{error}: fetch all rows of its other statements first"
             )
-        if self.is_own_fault(error):
+        if code == sqlite3.SQLITE_INTERRUPT and self._is_over_limit:
             return sqlite3.OperationalError(self.problem)
         if is_garbled and is_local(error):
             self.problem = _UNDECODABLE

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sqlite3
 import time
 from contextlib import closing
@@ -21,8 +22,7 @@ ROWS = "SELECT name FROM items"
 USES: dict[str, Any] = {
     "open cursor": lambda db: db.execute(ROWS),
     "open write": lambda db: db.execute("UPDATE items SET name = name RETURNING id"),
-    "foreign cursor": lambda db: sqlite3.Cursor(db).execute(ROWS),
-    "foreign write": lambda db: sqlite3.Cursor(db).execute("UPDATE items SET id = id RETURNING id"),
+    "collected cursor": lambda db: half_collected(db, ROWS),
     "open blob": lambda db: db.blobopen("items", "name", 1, readonly=True),
     "written blob": lambda db: db.blobopen("items", "name", 1, readonly=True).write(b"x"),
     "pragma": lambda db: db.execute("PRAGMA case_sensitive_like = ON"),
@@ -47,6 +47,19 @@ PROBE = (
 )
 
 KEPT: list[Any] = []
+
+
+def half_collected(db: sqlite3.Connection, sql: str) -> None:
+    """Leave a cursor open without its weak references, as a collection in another thread can."""
+
+    class Cycle(list[Any]):
+        def __del__(self) -> None:
+            KEPT.append(self)
+
+    cycle = Cycle([db.execute(sql)])
+    cycle.append(cycle)
+    del cycle
+    gc.collect(1)
 
 
 class Careless(Shop):
@@ -106,19 +119,78 @@ def test_an_endless_statement_fails_only_its_command(monkeypatch, statement, cat
     assert ["a", "b"] == names(machine)
 
 
-def test_an_endless_statement_of_a_foreign_cursor_fails_only_its_command(monkeypatch):
-    """The connection does not see that cursor's calls."""
-    monkeypatch.setattr(writer, "STEPS_MAX", 400_000)
+def restore_into(db: sqlite3.Connection) -> None:
+    """Overwrite the database with an empty one."""
+    with closing(sqlite3.connect(":memory:")) as other:
+        other.backup(db)
 
-    class Endless(Shop):
+
+@pytest.mark.parametrize(
+    "bypass",
+    [
+        sqlite3.Cursor,
+        lambda db: sqlite3.Cursor(db.cursor().connection),
+        lambda db: sqlite3.Connection.execute(db, "DELETE FROM items"),
+        sqlite3.Connection.close,
+        restore_into,
+    ],
+    ids=["cursor", "connection of a cursor", "execute", "close", "backup"],
+)
+def test_a_way_around_the_checks_fails_only_its_call(bypass):
+    """The steps and errors of such a statement would not be watched, and could stop all servers."""
+
+    class Bypassing(Shop):
         @command
-        def count(self) -> None:
-            sqlite3.Cursor(self.db).execute(ENDLESS)
+        def bypass(self) -> None:
+            self.add("lost")
+            bypass(self.db)
 
-    machine = start(kind=Endless)
-    _, result, _ = apply(machine, 1, run(ADD("a")), encode(Endless.count), run(ADD("b")))
-    assert "was stopped after 400,000 steps" in result.reason
+    machine = start(kind=Bypassing)
+    _, result, _ = apply(machine, 1, run(ADD("a")), encode(Bypassing.bypass), run(ADD("b")))
+    assert result.reason.startswith("TypeError")
+    with pytest.raises(TypeError, match="Handle"):
+        machine.machine.look(lambda shop: bypass(shop.db))
     assert ["a", "b"] == names(machine)
+
+
+def test_libraries_take_the_handle_for_a_connection():
+    """It is also the connection of its cursors, and has none of our own attributes."""
+
+    def query(shop: Shop) -> None:
+        assert isinstance(shop.db, sqlite3.Connection)
+        with shop.db as db:
+            assert db is shop.db is db.execute(ROWS).connection
+        assert not hasattr(db, "run")
+
+    start().machine.look(query)
+
+
+def test_only_a_query_can_dump_the_database():
+    """The refusal in a command says so."""
+
+    class Dumping(Shop):
+        @command
+        def dump(self) -> list[str]:
+            return list(self.db.iterdump())
+
+    machine = start(kind=Dumping)
+    _, result = apply(machine, 1, run(ADD("a")), encode(Dumping.dump))
+    assert "iterdump are for queries" in result.reason
+    assert "VALUES(1,'a')" in machine.machine.look(lambda shop: "".join(shop.db.iterdump()))
+
+
+def test_a_prepared_connection_that_was_kept_sets_nothing():
+    """The function would exist only until this server restarts."""
+    kept = []
+
+    class Keeping(Shop):
+        @classmethod
+        def prepare_connection(cls, db: sqlite3.Connection) -> None:
+            kept.append(db)
+
+    start(kind=Keeping)
+    with pytest.raises(ConfigError, match="create_function"):
+        kept[-1].create_function("late", 0, int)
 
 
 def test_a_function_that_runs_sql_does_not_lift_the_limit_of_steps(monkeypatch):
@@ -154,22 +226,22 @@ def test_a_collation_that_raises_fails_only_its_command(catch):
     assert ["1"] == names(machine)
 
 
-def test_a_foreign_cursor_locks_a_table_only_for_its_own_command():
+def test_an_open_cursor_locks_a_table_only_for_its_own_command():
     """That stops no server, and one that has restarted since gets the same results."""
-    kept = []
 
     class Locking(Shop):
         @command
         def lock(self, *, drop: bool) -> None:
-            kept.append(sqlite3.Cursor(self.db).execute(ROWS))
+            half_collected(self.db, ROWS)
             if drop:
-                sqlite3.Cursor(self.db).execute("DROP TABLE codes")
+                self.db.execute("DROP TABLE codes")
 
     machine = start(kind=Locking)
     _, result = apply(machine, 1, run(ADD("a"), ADD("b")), encode(Locking.lock, drop=True))
     assert "table is locked" in result.reason
     _, result = apply(machine, 3, encode(Locking.lock, drop=False), run("DROP TABLE codes"))
     assert not isinstance(result, Failed)
+    KEPT.clear()
 
 
 @pytest.mark.parametrize("first", ["", "SELECT 1 UNION ALL"])
@@ -218,14 +290,14 @@ def test_an_error_of_the_machine_in_a_function_is_no_result(call):
         ("UPDATE items SET id = id RETURNING id", "SAVEPOINT other"),
     ],
 )
-def test_a_foreign_cursor_that_is_in_its_own_way_fails_only_its_command(opened, blocked):
+def test_a_cursor_that_is_in_its_own_way_fails_only_its_command(opened, blocked):
     """SQLite reports that as a lock, which would stop a server."""
 
     class Blocking(Shop):
         @command
         def block(self) -> None:
             cursor = self.db.execute(opened)
-            sqlite3.Cursor(self.db).execute(blocked)
+            self.db.execute(blocked)
             cursor.close()
 
     boxes = "CREATE VIRTUAL TABLE boxes USING rtree(id, low, high)"

@@ -11,6 +11,7 @@ import pytest
 
 from quorum import ConfigError, Failed, command, encode
 from quorum.sqlite import import_file, writer
+from quorum.sqlite.connection import Cursor
 from quorum.testing import open_cluster
 from tests.quorum.sqlite.shop import ADD, Shop, apply, names, run, select, start
 
@@ -33,7 +34,7 @@ class Looping(Shop):
     def damage(self, statements: list[str]) -> None:
         """Run statements with a cursor that may change shadow tables."""
         for each in statements:
-            sqlite3.Cursor(self.db).execute(each)
+            Cursor.execute(self.db.cursor(), each)
 
 
 def outcomes(*commands: bytes) -> list[Any]:
@@ -269,16 +270,16 @@ def test_no_command_sees_the_changes_of_its_connection():
     assert "total_changes differs by server" in result.reason
 
 
-def test_a_foreign_cursor_is_not_taken_for_the_last_statement_of_an_earlier_command():
+def test_a_statement_is_not_taken_for_the_last_statement_of_an_earlier_command():
     """A server that has restarted in between does not know that statement."""
 
-    class Foreign(Shop):
+    class Clearing(Shop):
         @command
         def clear(self) -> None:
-            sqlite3.Cursor(self.db).execute("DELETE FROM items")
+            self.db.execute("DELETE FROM items")
 
-    machine = start(kind=Foreign)
-    apply(machine, 1, run(ADD("a"), "DROP TABLE codes"), encode(Foreign.clear))
+    machine = start(kind=Clearing)
+    apply(machine, 1, run(ADD("a"), "DROP TABLE codes"), encode(Clearing.clear))
     assert [] == names(machine)
 
 

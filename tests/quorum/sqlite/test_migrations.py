@@ -245,7 +245,7 @@ def test_a_statement_that_a_migration_leaves_open_does_not_prevent_the_commit():
     class Careless(Shop):
         @migration(2)
         def change(self) -> None:
-            kept.append(sqlite3.Cursor(self.db).execute("UPDATE items SET name = 'x' RETURNING id"))
+            kept.append(self.db.execute("UPDATE items SET name = 'x' RETURNING id"))
 
     machine = start(kind=Careless)
     apply(machine, 1, run(*map(ADD, "abc")))
