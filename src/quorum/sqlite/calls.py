@@ -105,6 +105,10 @@ class Calls(Replicated[Any]):
 
     # Commands.
 
+    def bind_writer(self) -> None:
+        """Give the object the writer's present handle as `db`."""
+        self.state = bound(self.state, db=self.files.writer.handle, _calls=self)
+
     def encode_call(
         self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bytes:
@@ -129,6 +133,7 @@ class Calls(Replicated[Any]):
         writer = self.files.writer
         self.files.begin()
         writer.begin_command(f"entry {index} {stamp} {position}", self.time, alone=self.is_alone)
+        self.bind_writer()
         result = super()._apply(call, index, stamp, position)
         problem = writer.end_command(keep=not isinstance(result, Failed))
         if writer.must_be_in_memory or (writer.must_be_alone and not self.is_alone):
@@ -170,6 +175,7 @@ class Calls(Replicated[Any]):
     def _migrate_within(self, version: int, steps_max: float) -> None:
         if any(due == version for due, _, _ in self.migrations):
             with self.files.writer.migrating(f"version {version}", self.time, steps_max):
+                self.bind_writer()
                 self._migrate(self.state, version)
 
     # The build of SQLite (see `quorum.sqlite.builds`).

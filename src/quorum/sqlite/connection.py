@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
 
-from quorum.sqlite.handle import OUTLIVES, Handle
+from quorum.sqlite.handle import ENDED, OUTLIVES, Handle
 from quorum.sqlite.preparation import Prepare, call_prepare
 
 STEPS_MAX: Final = 200_000_000
@@ -130,7 +130,7 @@ class Connection(sqlite3.Connection, ABC):
         raise sqlite3.NotSupportedError("the mode cannot be set: each call is one transaction")
 
     isolation_level: Any = property(lambda _: None, _refuse_mode)
-    autocommit: Any = property(lambda _: False, _refuse_mode)
+    autocommit: Any = property(lambda _: -1, _refuse_mode)  # the default of `sqlite3`
 
     # For the state machine.
 
@@ -149,7 +149,8 @@ class Connection(sqlite3.Connection, ABC):
         self.close()
 
     def _begin_call(self) -> None:
-        self._in_call = True
+        self.handle._revoke()  # noqa: SLF001 - hidden only from the application
+        self.handle, self._in_call = Handle(self), True
         self.row_factory, self.text_factory = self._row_factory, str
 
     def _end_call(self) -> None:
@@ -163,7 +164,7 @@ class Connection(sqlite3.Connection, ABC):
     def before_step(self) -> None:
         """Raise if a cursor must not run."""
         if self.is_guarded and not (self._in_call or self._is_trusted):
-            raise sqlite3.ProgrammingError("the call that got this connection as `db` has ended")
+            raise sqlite3.ProgrammingError(ENDED)
         self._refusal = ""
 
     def judge(self, error: Exception) -> Exception:

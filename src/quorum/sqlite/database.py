@@ -12,6 +12,7 @@ from quorum.sqlite.calls import Calls, bound
 from quorum.sqlite.handle import connection_of
 from quorum.sqlite.machine import DatabaseMachine
 from quorum.sqlite.preparation import call_prepare
+from quorum.sqlite.writer import Writer
 
 
 class Database:
@@ -75,9 +76,12 @@ class Database:
 
     def __deepcopy__(self, _: object) -> Self:
         """Return an object with a copy of the database in memory, as `Cluster.settle` does."""
+        source = connection_of(self.db)
+        if isinstance(source, Writer) and source.in_transaction:  # `backup` would wait for its end
+            raise TypeError("a command cannot copy its Database: copy the values that it needs")
         copy = _Copy(":memory:", check_same_thread=False)
         copy.row_factory = call_prepare(self.prepare_connection, copy)
-        sqlite3.Connection.backup(connection_of(self.db), copy)
+        sqlite3.Connection.backup(source, copy)
         return bound(self, db=copy)
 
 

@@ -2,6 +2,9 @@
 
 With the connection, `sqlite3.Cursor(db)`, `sqlite3.Connection.execute(db, ...)` and
 `other.backup(db)` would bypass all checks. With a handle they raise `TypeError`.
+
+Each call gets a new handle. If one could be kept, as an ORM does, it would work until its server
+replaces the connection, and then commands would fail only there.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from operator import attrgetter
 from typing import Any, Final, NoReturn, Self
 
 OUTLIVES: Final = "would outlive this call: see what `prepare_connection` may set"
+ENDED: Final = "the call that got this connection as `db` has ended: do not keep `self.db`"
 
 _ASSIGNABLE: Final = frozenset({"row_factory", "text_factory", "isolation_level", "autocommit"})
 """The connection resets the first two after each call, and refuses the others."""
@@ -25,10 +29,10 @@ _REFUSED: Final = frozenset(
 class Handle:
     """Has the public attributes of a `sqlite3.Connection`, and can get no others."""
 
-    __slots__ = ("_connection",)
+    __slots__ = ("_quorum_connection",)  # many wrappers have a `_connection` of their own
 
     def __init__(self, connection: sqlite3.Connection) -> None:
-        self._connection = connection
+        self._quorum_connection: Any = connection
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
@@ -36,16 +40,28 @@ class Handle:
         return sqlite3.Connection
 
     def __enter__(self) -> Self:
-        self._connection.__enter__()
+        self._quorum_connection.__enter__()
         return self
 
     def __exit__(self, *_: object) -> None:
         """Do nothing: the transaction ends with the call."""
 
+    def _revoke(self) -> None:
+        self._quorum_connection = _Ended()
+
+
+class _Ended:
+    """Takes the place of the connection in the handle of an earlier call."""
+
+    def __getattr__(self, *_: object) -> NoReturn:
+        raise sqlite3.ProgrammingError(ENDED)
+
+    __setattr__ = __getattr__
+
 
 def connection_of(db: sqlite3.Connection) -> Any:
-    """Return the connection behind a handle, or `db` if that is an ordinary connection."""
-    return getattr(db, "_connection", db)
+    """Return the connection behind a handle or its wrapper, or else `db` itself."""
+    return getattr(db, "_quorum_connection", db)
 
 
 def _attribute(name: str) -> object:
@@ -57,7 +73,9 @@ def _attribute(name: str) -> object:
 
     if name in _REFUSED:
         return refuse
-    return property(attrgetter(f"_connection.{name}"), assign if name in _ASSIGNABLE else None)
+    return property(
+        attrgetter(f"_quorum_connection.{name}"), assign if name in _ASSIGNABLE else None
+    )
 
 
 for _name in dir(sqlite3.Connection):  # they depend on the version and build of Python

@@ -32,7 +32,7 @@ from quorum.machine.sessions import StoredSessions
 from quorum.machine.state_machine import SnapshotData
 from quorum.objects.schema_in_force import SchemaInForce
 from quorum.sqlite.builds import Builds
-from quorum.sqlite.calls import Calls, MustBeAlone, bound
+from quorum.sqlite.calls import Calls, MustBeAlone
 from quorum.sqlite.connection import quoted
 from quorum.sqlite.digest import content
 from quorum.sqlite.files import Files
@@ -253,7 +253,7 @@ class DatabaseMachine(StoredSessions):
     def _reconnect(self) -> None:
         commands = self._commands
         commands.files.reconnect()
-        commands.state = bound(commands.state, db=self._writer.handle, _calls=commands)
+        commands.bind_writer()
 
     # Our own table.
 
@@ -295,7 +295,7 @@ class DatabaseMachine(StoredSessions):
             raise MachineTooOld(f"this server stops, and needs its earlier release: {problem}")
         if values.get(_Key.INDEXED_BY) != commands.build:
             self._reindex()
-        commands.state = bound(commands.state, db=writer.handle, _calls=commands)
+        commands.bind_writer()
         commands.time = values[_Key.TIME]
         commands.builds = self._saved_builds = Builds.from_bytes(values[_Key.BUILDS])
         commands.in_force, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]
@@ -331,6 +331,7 @@ class DatabaseMachine(StoredSessions):
         """Make a change that is no command, under the same rules. Its failure stops the server."""
         self._commands.files.begin()
         self._writer.begin_command(seed, time, alone=True)
+        self._commands.bind_writer()
         change()
         if problem := self._writer.end_command(keep=True):
             raise sqlite3.NotSupportedError(problem)

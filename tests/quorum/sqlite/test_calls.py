@@ -6,6 +6,7 @@ import gc
 import sqlite3
 import time
 from contextlib import closing
+from copy import deepcopy
 from typing import Any
 
 import cbor2
@@ -103,6 +104,39 @@ def test_a_connection_is_useless_after_its_call(tmp_path):
     machine.close()
 
 
+def test_a_connection_that_was_kept_is_useless_in_the_next_call():
+    """Else it would work until a server replaces its connection, and then fail only there."""
+    kept = []
+
+    class Keeping(Shop):
+        @command
+        def add_by_first(self, name: str) -> None:
+            kept.append(self.db)
+            kept[0].execute(ADD(name))
+
+    machine = start(kind=Keeping)
+    *_, result = apply(machine, 1, *(encode(Keeping.add_by_first, name) for name in "ab"))
+    assert "has ended" in result.reason
+    db = machine.machine.look(lambda shop: shop.db)
+    with pytest.raises(sqlite3.ProgrammingError, match="has ended"):
+        machine.machine.look(lambda _: db.execute(ROWS))
+    assert ["a"] == names(machine)
+
+
+def test_a_command_that_copies_its_object_fails():
+    """The copy would wait for ever for the end of the command, on all servers."""
+
+    class Copying(Shop):
+        @command
+        def copy(self) -> None:
+            deepcopy({"shop": self})
+
+    machine = start(kind=Copying)
+    result, _ = apply(machine, 1, encode(Copying.copy), run(ADD("a")))
+    assert "cannot copy its Database" in result.reason
+    assert ["a"] == names(machine)
+
+
 @pytest.mark.parametrize(
     "statement",
     [ENDLESS, f"INSERT INTO codes {ENDLESS}", ENDLESS.replace("count(*)", "i")],
@@ -161,6 +195,7 @@ def test_libraries_take_the_handle_for_a_connection():
         with shop.db as db:
             assert db is shop.db is db.execute(ROWS).connection
         assert not hasattr(db, "run")
+        assert -1 == getattr(db, "autocommit", -1)  # sqlite-utils refuses any other mode
 
     start().machine.look(query)
 

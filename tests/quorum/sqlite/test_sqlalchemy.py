@@ -313,11 +313,11 @@ async def test_a_connection_cannot_write_in_a_later_command(autojump_clock):
         @command
         def leave(self) -> None:
             with open_connection(self.db) as connection:
-                left.append((self.db, connection.engine.connect()))
+                left.append((self._calls, connection.engine.connect()))
 
         @command
         def use(self) -> None:
-            connection = next(each for db, each in left if db is self.db)
+            connection = next(each for server, each in left if server is self._calls)
             connection.execute(sa.text(ADD("late")))
             connection.commit()
 
@@ -496,6 +496,27 @@ def test_alembic_creates_indexes_in_the_same_order_on_all_servers():
     indexes = (f"CREATE INDEX {name} ON users (item)" for name in names)
     machine, _ = rebuilt("CREATE TABLE users (item INTEGER)", *indexes)
     assert [[name] for name in names] == select(machine, INDEXES)
+
+
+def test_uncommitted_writes_are_also_refused_behind_a_wrapper():
+    """Applications wrap the connection to log or to time its statements."""
+
+    class Wrapper:
+        def __init__(self, connection: sqlite3.Connection) -> None:
+            self._connection = connection
+
+        def __getattr__(self, name: str) -> object:
+            return getattr(self._connection, name)
+
+    class Wrapping(Shop):
+        @command
+        def forget(self) -> None:
+            with open_connection(Wrapper(self.db)) as connection:
+                other = connection.engine.connect()
+                other.exec_driver_sql(ADD("a"))
+
+    (result,) = apply(start(kind=Wrapping), 1, encode(Wrapping.forget))
+    assert "neither committed nor closed" in result.reason
 
 
 def test_the_engine_of_a_connection_has_the_same_database():
