@@ -585,10 +585,11 @@ def test_a_new_type_that_would_change_a_value_is_refused(kind, old):
     assert [[old]] == select(machine, "SELECT name FROM items")
 
 
-@pytest.mark.parametrize(("old", "is_refused"), [("19.99", False), ("1700000000.123456", True)])
-def test_a_float_becomes_a_text_only_if_that_has_all_its_digits(old, is_refused):
-    """SQLite writes 15 of them."""
+@pytest.mark.parametrize("old", ["19.99", "1700000000.123456"])
+def test_a_float_becomes_a_text_only_if_that_has_all_its_digits(old):
+    """Most releases of SQLite write 15 of them, and the newest ones write all."""
     machine, _ = converted(old, sa.Float, sa.Text)
+    is_refused = select(machine, f"SELECT CAST({old} AS TEXT)") != [[old]]
     assert [[float(old) if is_refused else old]] == select(machine, "SELECT name FROM items")
 
 
