@@ -68,11 +68,16 @@ def _attribute(name: str) -> object:
     def refuse(*_args: object, **_kwargs: object) -> NoReturn:
         raise sqlite3.NotSupportedError(f"the effect of {name}() {OUTLIVES}")
 
+    def call(db: sqlite3.Connection, /, *args: object, **kwargs: object) -> object:
+        return getattr(connection_of(db), name)(*args, **kwargs)  # also if the method was kept
+
     def assign(db: sqlite3.Connection, value: object) -> None:
         setattr(connection_of(db), name, value)
 
     if name in _REFUSED:
         return refuse
+    if callable(getattr(sqlite3.Connection, name)):
+        return call
     return property(
         attrgetter(f"_quorum_connection.{name}"), assign if name in _ASSIGNABLE else None
     )

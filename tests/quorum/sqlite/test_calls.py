@@ -123,6 +123,22 @@ def test_a_connection_that_was_kept_is_useless_in_the_next_call():
     assert ["a"] == names(machine)
 
 
+def test_a_method_that_was_kept_is_useless_in_the_next_call():
+    """It must not lead past the handle to the connection."""
+    kept = []
+
+    class Keeping(Shop):
+        @command
+        def add_by_first(self, name: str) -> None:
+            kept.append(self.db.execute)
+            kept[0](ADD(name))
+
+    machine = start(kind=Keeping)
+    *_, result = apply(machine, 1, *(encode(Keeping.add_by_first, name) for name in "ab"))
+    assert "has ended" in result.reason
+    assert ["a"] == names(machine)
+
+
 def test_a_command_that_copies_its_object_fails():
     """The copy would wait for ever for the end of the command, on all servers."""
 

@@ -511,7 +511,7 @@ def test_uncommitted_writes_are_also_refused_behind_a_wrapper():
     class Wrapping(Shop):
         @command
         def forget(self) -> None:
-            with open_connection(Wrapper(self.db)) as connection:
+            with open_connection(Wrapper(self.db)) as connection:  # type: ignore[arg-type]
                 other = connection.engine.connect()
                 other.exec_driver_sql(ADD("a"))
 
