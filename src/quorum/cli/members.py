@@ -64,8 +64,12 @@ async def _request(options: Namespace) -> str:
                 return f"Done. The cluster uses version {options.version}.\n"
             case "transfer":
                 await client.transfer_leadership(options.name)
-        table = _table(await client.status())
-    return table if options.action == "list" else f"Done. The members are now:\n{table}"
+        status = await client.status()
+    if options.action == "list":
+        return _table(status)
+    is_pending = options.action in ("add", "replace") and options.name not in status.members.voters
+    state = f"Started. Stop no server until {options.name} votes." if is_pending else "Done."
+    return f"{state} The members are now:\n{_table(status)}"
 
 
 def _table(status: Status) -> str:

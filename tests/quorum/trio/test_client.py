@@ -328,6 +328,8 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
     assert "nothing was changed" in capsys.readouterr().err
     assert await run("d", "list") == 0
     assert [line[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b", "d"]
+    assert await run("a", "add", "e", "127.0.0.1:1") == 0
+    assert capsys.readouterr().out.startswith("Started. Stop no server until e votes.")
 
 
 @pytest.mark.long
