@@ -1,4 +1,4 @@
-"""What the connections behind `self.db` have in common, and the one for queries.
+"""The base class of our SQLite connections, and the read-only connection for queries.
 
 A connection serves many calls, so nothing that one call opens or sets may outlive it. Cursors are
 closed at its end. Its handle refuses settings; `quorum.sqlite.preparation` has the exceptions.

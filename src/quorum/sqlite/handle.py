@@ -1,4 +1,4 @@
-"""What an application's methods get as `self.db`, in place of the connection itself.
+"""The proxy of a SQLite connection that commands and queries get as `self.db`.
 
 With the connection, `sqlite3.Cursor(db)`, `sqlite3.Connection.execute(db, ...)` and
 `other.backup(db)` would bypass all checks. With a handle they raise `TypeError`.
