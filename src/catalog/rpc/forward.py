@@ -153,8 +153,9 @@ class ServerRoute:
                     )
                 except NotLeading as refusal:  # it was deposed: there will be another leader
                     error = NoLeader(str(refusal))
-                except Unreachable:
-                    pass
+                except Unreachable as unreachable:
+                    if leader is not None:
+                        error = NoLeader(f"{leader} leads, but {unreachable}; nothing was written")
                 except ConnectionLost:
                     if not request.REPEATABLE:
                         raise

@@ -138,6 +138,14 @@ async def test_a_server_passes_writes_to_the_leader(autojump_clock):
     assert [(A, True)] * 3 == connections.asked
 
 
+async def test_a_leader_that_takes_no_requests_is_named_with_the_reason(autojump_clock):
+    """Raft may hear a leader whose handshake for requests fails; no election will help then."""
+    route = local(Script(quorum.NotLeader("a")), Script(Unreachable("its release is refused")))
+
+    with pytest.raises(NoLeader, match="a leads, but its release is refused; nothing was written"):
+        await route.ask(WRITE)
+
+
 async def test_a_forwarded_read_survives_the_loss_of_the_other_server(autojump_clock):
     """Only a write can be indeterminate; that error would end a watch."""
     connections = Script(ConnectionLost("gone"), "value")
