@@ -9,6 +9,7 @@ from attrs import evolve
 import quorum
 import rumor
 from catalog import NoServers
+from catalog.cluster.operator import TransferLeadership
 from catalog.features.kv.queries import Get
 from catalog.rpc import channel as rpc_channel
 from catalog.rpc import frames
@@ -116,19 +117,22 @@ async def test_a_client_works_with_the_next_release_only(nursery, monkeypatch, u
 def upgrade_agent(monkeypatch, name: str, versions: Versions) -> None:
     def encode(frame):
         if isinstance(frame, frames.Hello) and frame.name == name:
-            frame = evolve(frame, versions=versions, name=f"{name}\0{ADDITIONS.hex():.254}")
+            last_fields = f"{frame.cluster_id}\0{ADDITIONS.hex():.254}"
+            frame = evolve(frame, versions=versions, cluster_id=last_fields)
         return frames.encode(frame)
 
     monkeypatch.setattr(rpc_channel, "encode", encode)
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("leader", ["s1", "s2"], ids=["it leads", "it follows"])
 async def test_a_catalog_server_of_the_next_release_calls_and_answers(
-    nursery, tmp_path, monkeypatch
+    nursery, tmp_path, monkeypatch, leader
 ):
     """Requests are forwarded to it and from it."""
     upgrade_agent(monkeypatch, "s1", next_release(frames.VERSIONS.newest))
     servers = await Agents(nursery, tmp_path).start_three()
+    await servers["s3"].ask(TransferLeadership(leader))
     for name, server in servers.items():
         await server.put(name, b"here")
     for server in servers.values():
