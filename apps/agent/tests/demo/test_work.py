@@ -95,7 +95,8 @@ async def test_a_consumer_counts_right_answers_wrong_ones_and_failures() -> None
         for _ in range(3):
             await counts.call(client, "a b", dict(count_words("a b")))
 
-    assert Counts(calls=1, wrong=1, failed=1) == counts
+    assert (1, 1, 1) == (counts.calls, counts.wrong, counts.failed)
+    assert "503 Service Unavailable" in counts.why
 
 
 def test_there_are_real_texts_to_count() -> None:
@@ -126,8 +127,8 @@ def test_values_differ_from_key_to_key() -> None:
 
 def said(providers: str, **changes: object) -> dict[str, object]:
     """A line of the consumer; each letter is a provider."""
-    counts = {"calls": 9, "wrong": 0, "failed": 0, "errors": {}}
-    return {"providers": list(providers), "ejected": [], **counts, **changes}
+    counts = {"calls": 9, "wrong": 0, "failed": 0, "why": "", "errors": {}}
+    return {"providers": list(providers), "reserve": [], "ejected": [], **counts, **changes}
 
 
 async def test_a_monitor_knows_the_list_and_the_counts() -> None:
@@ -142,6 +143,17 @@ async def test_a_monitor_knows_the_list_and_the_counts() -> None:
     assert (30, 10.0, {"a": 1}) == (report.calls, report.rate, report.errors)
 
 
+async def test_a_monitor_waits_until_the_consumer_can_fail_over(autojump_clock) -> None:
+    """The consumer learns of distant providers later than of near ones."""
+    monitor = ConsumerMonitor(ConsumerReport())
+    monitor.take(said("ab", reserve=["x"]), now=1.0)
+    with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+        await monitor.wait_reserve(frozenset("xy"))
+
+    monitor.take(said("ab", reserve=["x", "y"]), now=2.0)
+    await monitor.wait_reserve(frozenset("xy"))
+
+
 async def test_a_monitor_reports_unexpected_errors() -> None:
     """It reports failed calls, errors of live providers, wrong answers and a wrong list."""
     scene = Scene()
@@ -151,11 +163,11 @@ async def test_a_monitor_reports_unexpected_errors() -> None:
     assert scene.summary.failed == []
     assert (9, 3) == (scene.summary.consumer_calls, scene.summary.consumer_errors)
 
-    monitor.take(said("a", wrong=1, failed=2, errors={"a": 1}), now=2.0)
+    monitor.take(said("a", wrong=1, failed=2, why="none is left", errors={"a": 1}), now=2.0)
     monitor.check(scene, sees=frozenset("b"), blameless=frozenset("a"))
     assert scene.summary.failed == [
         "1 answers of providers were wrong",
-        "2 calls were answered by no provider",
+        "2 calls were answered by no provider: none is left",
         "calls to a, which were running, failed",
         "the consumer's list is ['a'], not ['b']",
     ]

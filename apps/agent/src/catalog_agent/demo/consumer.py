@@ -49,6 +49,8 @@ class Counts:
     """Calls with a wrong answer."""
     failed: int = 0
     """Calls that no provider answered."""
+    why: str = ""
+    """The error of the first such call."""
 
     async def call(self, http: httpx.AsyncClient, text: str, expected: dict[str, Any]) -> None:
         """Have one text counted. Counting twice does no harm, which the header says."""
@@ -56,8 +58,8 @@ class Counts:
         try:
             response = await http.post("http://words/count", content=text, headers=headers)
             answer = response.raise_for_status().json()
-        except (httpx.HTTPError, ValueError):
-            self.failed += 1
+        except (httpx.HTTPError, ValueError) as error:
+            self.failed, self.why = self.failed + 1, self.why or repr(error)
             return
         if expected.items() <= answer.items():
             self.calls += 1
@@ -66,12 +68,13 @@ class Counts:
 
 
 def providers(balancer: Balancer) -> dict[str, Any]:
-    """Return the healthy providers of the nearest data centre, the ejected ones, and failures."""
+    """Return the healthy providers, near and distant, the ejected ones, and the failures."""
     known = {one.endpoint.row.service.id: one for one in balancer.statistics()}
     healthy = {name: one.endpoint for name, one in known.items() if not one.endpoint.problem}
     nearest = min((one.priority for one in healthy.values()), default=0)
     return {
         "providers": [name for name, one in healthy.items() if one.priority == nearest],
+        "reserve": [name for name, one in healthy.items() if one.priority > nearest],
         "ejected": [name for name, one in known.items() if one.ejected],
         "errors": {name: one.failures for name, one in known.items() if one.failures},
     }

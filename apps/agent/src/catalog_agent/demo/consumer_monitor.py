@@ -46,6 +46,7 @@ class ConsumerMonitor:
         report = self.report
         report.providers, report.ejected = tuple(said["providers"]), tuple(said["ejected"])
         report.calls, report.wrong, report.failed = said["calls"], said["wrong"], said["failed"]
+        report.reserve, report.why = tuple(said["reserve"]), said["why"]
         report.errors |= said["errors"]
         if self._last is None:
             self._last = (now, report.calls)
@@ -61,6 +62,11 @@ class ConsumerMonitor:
     async def wait_list(self, *, has: frozenset[str], lacks: frozenset[str] = frozenset()) -> None:
         """Wait until the list has some providers and lacks others."""
         while not (has <= self.sees and lacks.isdisjoint(self.sees)):
+            await self._news.wait()
+
+    async def wait_reserve(self, names: frozenset[str]) -> None:
+        """Wait until it knows these providers of other data centres, so that it can fail over."""
+        while not names.issubset(self.report.reserve):
             await self._news.wait()
 
     async def wait_calls(self, count: int) -> None:
@@ -83,7 +89,9 @@ class ConsumerMonitor:
         summary.failed_calls = report.failed
         blamed = sorted(set(report.errors) & blameless)
         scene.check(report.wrong == 0, f"{report.wrong} answers of providers were wrong")
-        scene.check(report.failed == 0, f"{report.failed} calls were answered by no provider")
+        scene.check(
+            report.failed == 0, f"{report.failed} calls were answered by no provider: {report.why}"
+        )
         scene.check(not blamed, f"calls to {', '.join(blamed)}, which were running, failed")
         scene.check(
             self.sees == sees, f"the consumer's list is {sorted(self.sees)}, not {sorted(sees)}"

@@ -29,12 +29,16 @@ class ConsumerReport:
     """The consumer's latest counters."""
 
     providers: tuple[str, ...] = ()
-    """Those that the registry reports as healthy."""
+    """Those that the registry reports as healthy, in the nearest data centre that has some."""
+    reserve: tuple[str, ...] = ()
+    """The healthy ones of the other data centres."""
     ejected: tuple[str, ...] = ()
     """Those that the load balancer has ejected."""
     calls: int = 0
     wrong: int = 0
     failed: int = 0
+    why: str = ""
+    """The error of the first call that failed."""
     errors: dict[str, int] = field(factory=dict)
     """The failed attempts by provider, which were repeated on another one."""
     rate: float = 0.0

@@ -71,6 +71,11 @@ class WanStory:
     """All data centres; the consumer is in the first."""
     monitor: ConsumerMonitor = field(init=False)
 
+    @property
+    def _distant(self) -> frozenset[str]:
+        """The providers outside the consumer's data centre."""
+        return frozenset[str]().union(*(place.offers for place in self.places[1:]))
+
     async def play(self) -> None:
         """Go through all phases.
 
@@ -126,6 +131,7 @@ class WanStory:
             for place in self.places:
                 await place.wait_offered()
             await self.monitor.wait_list(has=here.offers)
+            await self.monitor.wait_reserve(self._distant)
             scene.tell(f"the consumer in {here.name} found {', '.join(here.providers)}", "good")
             return
         raise Failure(f"the services were not found within {START_SECONDS:.0f} s")
@@ -177,14 +183,13 @@ class WanStory:
         )
 
     async def _restart_providers(self) -> None:
-        scene, (here, *others) = self.scene, self.places
+        scene, here = self.scene, self.places[0]
         scene.tell(f"{', '.join(here.providers)} start again")
         for number in range(1, PROVIDERS + 1):
             await here.offer(number)
-        away = frozenset[str]().union(*(place.offers for place in others))
         scene.summary.wan_return_s = await scene.within(
             RECOVER_SECONDS,
-            lambda: self.monitor.wait_list(has=here.offers, lacks=away),
+            lambda: self.monitor.wait_list(has=here.offers, lacks=self._distant),
             f"the consumer did not come back to {here.name}",
             "the consumer came back to them",
         )
@@ -246,12 +251,11 @@ class WanStory:
     # The verdict.
 
     async def _check(self) -> None:
-        scene, (here, *others) = self.scene, self.places
+        scene, here = self.scene, self.places[0]
         await self._call_on("after the cut")
         for place in self.places:
             await stop_writers(place.writers)
-        blameless = frozenset[str]().union(*(place.offers for place in others))
-        self.monitor.check(scene, sees=here.offers, blameless=blameless)
+        self.monitor.check(scene, sees=here.offers, blameless=self._distant)
         scene.summary.lost_writes = 0
         for place in self.places:
             written = place.ledger.acknowledged
