@@ -12,6 +12,7 @@ Each program may know further orders and fields. It reports an error as {"ev": "
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
 import random
@@ -21,9 +22,9 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Generator, Sequence
 from contextlib import asynccontextmanager, suppress
-from itertools import cycle, islice
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -42,7 +43,8 @@ START_SECONDS: Final = 3.0
 """The usual time until a new cluster has a leader, for estimates."""
 PORTS: Final = range(10_000, 20_000)
 """They are below the ephemeral ports, so no connection takes one while its node is starting."""
-_next_ports = cycle(random.sample(PORTS, len(PORTS)))
+BLOCK_PORTS: Final = 50
+"""The number of ports that a process claims at a time."""
 
 
 class Failed(Exception):
@@ -242,18 +244,39 @@ async def _kill(process: trio.Process) -> None:
     process.kill()
 
 
+def _own_ports() -> Generator[int, None, None]:
+    """Yield ports from blocks that no other process is using, until there is no such block.
+
+    A port looks free until its node has started. So a process claims a whole block, by binding
+    the first port of it.
+    """
+    blocks = list(PORTS[::BLOCK_PORTS])
+    random.shuffle(blocks)
+    has_claimed = True
+    while has_claimed:
+        has_claimed = False
+        for first in blocks:
+            with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as claim:
+                claim.bind(("127.0.0.1", first))
+                has_claimed = True
+                yield from range(first + 1, first + BLOCK_PORTS)
+
+
+_next_ports = _own_ports()
+atexit.register(_next_ports.close)
+
+
 def free_ports(count: int) -> list[int]:
-    """Return free ports, which differ from those of recent calls."""
-    ports: list[int] = []
-    for port in islice(_next_ports, len(PORTS)):
-        if len(ports) == count:
-            return ports
-        with (
-            suppress(OSError),
-            socket.socket() as tcp,
-            socket.socket(type=socket.SOCK_DGRAM) as udp,
-        ):
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-            ports.append(port)
-    raise Failed(f"fewer than {count} ports are free in {PORTS}")
+    """Return free ports, which differ from those of recent calls, also in other processes."""
+    ports = list(islice(filter(_is_free, islice(_next_ports, len(PORTS))), count))
+    if len(ports) < count:
+        raise Failed(f"fewer than {count} ports are free in {PORTS}")
+    return ports
+
+
+def _is_free(port: int) -> bool:
+    with suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+        tcp.bind(("127.0.0.1", port))
+        udp.bind(("127.0.0.1", port))
+        return True
+    return False

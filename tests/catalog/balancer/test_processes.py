@@ -17,6 +17,7 @@ import pytest
 
 from catalog import AgentConfig, blocking
 from catalog.balancer import BalancerConfig, Balancers
+from quorum.bench.cluster import free_ports
 from tests.catalog.balancer.conftest import ADAPTERS, ERRORS, PATIENCE, wait_until
 
 pytestmark = pytest.mark.long
@@ -38,8 +39,7 @@ def start(tmp_path):
     processes = []
 
     def start(agent, *flags, server="uvicorn"):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        (port,) = free_ports(1)
         here = Path(__file__).parent
         module = server.split()[0]
         line = [sys.executable, "-m", module, "--log-level=warning", *PATIENT[module], *flags]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import os
-import socket
 import sqlite3
 import subprocess
 import sys
@@ -18,6 +17,7 @@ import trio
 
 import quorum.blocking
 from quorum import Config, ConfigError, MachineTooOld, Members, Unavailable
+from quorum.bench.cluster import free_ports
 from quorum.cli.app import main
 from quorum.sqlite import builds, calls, functions
 from tests.quorum.sqlite.shop import (
@@ -235,12 +235,6 @@ async def test_a_server_that_skips_an_extension_applies_no_command(nursery, auto
     assert "with extensions" in str(cluster.failures["cem"])
 
 
-def free_address() -> str:
-    """Return an address on which nothing listens."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
 @pytest.mark.long
 @pytest.mark.skipif(
     sys.platform != "linux" or not OTHER_SQLITE,
@@ -248,7 +242,7 @@ def free_address() -> str:
 )
 def test_a_running_cluster_moves_between_two_real_builds(tmp_path):
     """A server that comes too early stops. After a pause all move, and no write is lost."""
-    addresses = {name: free_address() for name in NAMES}
+    addresses = {name: f"127.0.0.1:{free_ports(1)[0]}" for name in NAMES}
     members = ",".join(f"{name}={address}" for name, address in addresses.items())
     running: dict[str, subprocess.Popen[bytes]] = {}
 

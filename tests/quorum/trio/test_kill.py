@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections import Counter
@@ -34,6 +33,7 @@ from quorum import (
     TcpLinks,
     open_server,
 )
+from quorum.bench.cluster import free_ports
 from quorum.config import Tuning
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 from tests.simulation.raft.world.machines import Lists
@@ -239,23 +239,9 @@ class Run:
             await trio.sleep(0.05)
 
 
-def free_addresses(random: Random) -> dict[str, str]:
-    """Ports below those that the system gives to outgoing connections."""
-    addresses: dict[str, str] = {}
-    while len(addresses) < len(NAMES):
-        port = random.randrange(20_000, 32_000)
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        addresses[NAMES[len(addresses)]] = f"127.0.0.1:{port}"
-    return addresses
-
-
 async def play(directory: Path, random: Random) -> tuple[Run, dict[str, list[list[int]]]]:
     """Run the load and the kills, then read every list at every server."""
-    addresses = json.dumps(free_addresses(Random()))
+    addresses = json.dumps({name: f"127.0.0.1:{free_ports(1)[0]}" for name in NAMES})
     nodes = {}
     for name in NAMES:
         home = directory / name
