@@ -226,6 +226,7 @@ async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nur
     await cluster.settle()
     await cluster.stop(restarted.id)
     await cluster.start(restarted.id)
+    await cluster.servers[restarted.id].wait_leader()  # or it and `lagging` could elect another
     await cluster.settle()
     assert cluster.machines[restarted.id].applied < 20
     assert 0 == machine.exports
