@@ -30,7 +30,15 @@ from typing import Any
 from quorum import Sessions
 from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Apply, Persist, Role, Send, Snapshot
-from quorum.core.events import Applied, Compacted, Event, Persisted, Proposed, Received, Recovered
+from quorum.core.events import (
+    Compacted,
+    EntriesApplied,
+    Event,
+    Persisted,
+    Proposed,
+    Received,
+    Recovered,
+)
 from quorum.core.messages import Entries, Members, NodeId, SnapshotMark
 from quorum.core.raft import Raft
 from quorum.machine.session_requests import command_request, open_request
@@ -119,7 +127,7 @@ class Group:
                         case Apply():
                             if not any(effect.entries.kinds):  # commands only
                                 self.machines[name].apply(effect.entries)
-                            following[name].append(Applied(effect.entries.last))
+                            following[name].append(EntriesApplied(effect.entries.last))
                         case Snapshot():
                             following[name].append(Compacted(effect.mark))
                         case _:

@@ -51,7 +51,7 @@ class Server:
                     self.inbox.append(core.Persisted(ticket))
                 case core.Apply(entries):
                     self.pending.applied(entries, [self.apply(entry) for entry in entries])
-                    self.inbox.append(core.Applied(entries.last))
+                    self.inbox.append(core.EntriesApplied(entries.last))
                 case core.Admit(tag, first, term):
                     self.pending.admit(tag, first, term)
                 case core.Answer(tag, index):

@@ -124,7 +124,7 @@ def test_raft_refuses_a_ticket_that_is_unknown_repeated_or_out_of_order(tickets)
         core.step([raft.Persisted(tickets[-1])], now=0)
 
 
-@pytest.mark.parametrize("event", [raft.Applied(1), raft.Compacted(raft.SnapshotMark(1, 1))])
+@pytest.mark.parametrize("event", [raft.EntriesApplied(1), raft.Compacted(raft.SnapshotMark(1, 1))])
 def test_raft_refuses_progress_that_the_machine_cannot_have_made(event):
     """Otherwise a read could be answered too early, or the log be discarded."""
     with pytest.raises(ValueError, match="ahead of the entries"):

@@ -40,7 +40,7 @@ from catalog.features.services.queries import Lookup, Nodes, Services, answer_of
 from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import Answer, NodeView, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.node.client import Registry, Scoped
 from catalog.node.remote import HOLD_SECONDS, connect_node
 from catalog.rpc.request import Consistency
@@ -329,7 +329,7 @@ class Catalog(Registry):
             Refused: the node or a check is unknown, or a check is critical.
 
         """
-        session = Session(
+        session = SessionRecord(
             str(uuid4()),
             node,
             name=name,
@@ -351,7 +351,7 @@ class Catalog(Registry):
 
     async def sessions(
         self, node: str = "", *, consistency: Consistency = Consistency.DEFAULT
-    ) -> tuple[Session, ...]:
+    ) -> tuple[SessionRecord, ...]:
         """Return all sessions, or those of a node, sorted by ID."""
         return (await self.ask(Sessions(node, consistency=consistency))).value
 
@@ -408,7 +408,7 @@ class Catalog(Registry):
             Refused: one of the checks is unknown or critical.
 
         """
-        wanted = Session(
+        wanted = SessionRecord(
             str(uuid4()), "?", name, behaviour, ttl, lock_delay, service_checks=service_checks
         )
         return open_session(ClientContext(self.ask, self.nursery, self.random), wanted)

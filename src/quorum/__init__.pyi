@@ -2,6 +2,8 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from quorum.calls.session import Session as Session
+from quorum.calls.session import open_session as open_session
 from quorum.config import Config as Config
 from quorum.core.effects import Role as Role
 from quorum.core.messages import Entries as Entries
@@ -52,16 +54,14 @@ from quorum.objects.conversion import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated
+from quorum.remote.client import Client as Client
+from quorum.remote.client import Status as Status
+from quorum.remote.client import connect as connect
+from quorum.remote.service import accept_clients as accept_clients
+from quorum.replica.replica import Replica as Replica
+from quorum.replica.replica import open_replica as open_replica
+from quorum.replica.serve import serve as serve
 from quorum.storage.journal_storage import JournalStorage as JournalStorage
 from quorum.storage.memory_storage import MemoryStorage as MemoryStorage
-from quorum.trio.remote.client import Client as Client
-from quorum.trio.remote.client import Status as Status
-from quorum.trio.remote.client import connect as connect
-from quorum.trio.remote.service import accept_clients as accept_clients
-from quorum.trio.replica import Replica as Replica
-from quorum.trio.replica import open_replica as open_replica
-from quorum.trio.serve import serve as serve
 from quorum.trio.server import Server as Server
 from quorum.trio.server import open_server as open_server
-from quorum.trio.session import Session as Session
-from quorum.trio.session import open_session as open_session

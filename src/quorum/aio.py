@@ -12,24 +12,19 @@ server fails, the block of its context manager is cancelled and raises the error
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
 from functools import partial
-from math import inf
-from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import quorum
-from quorum.facades import ClientFacade, ServerFacade, SessionFacade, make_error
+from quorum.calls.undo import Claim
+from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
-from quorum.trio.remote.service import accept_clients
-from quorum.trio.undo import Claim
+from quorum.remote.service import accept_clients
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
     AsyncioIterator,
-    as_trio_function,
     awaited,
-    open_facade,
     opener,
 )
 
@@ -37,12 +32,10 @@ __all__ = [
     "Client",
     "Replica",
     "Server",
-    "Session",
     "accept_clients",
     "connect",
     "open_replica",
     "open_server",
-    "open_session",
     "serve",
 ]
 
@@ -98,12 +91,6 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
     wait_applied = awaited(quorum.Server.wait_applied, writes=False)
     wait_leader = awaited(quorum.Server.wait_leader, writes=False)
     wait_role_change = awaited(quorum.Server.wait_role_change, writes=False)
-
-
-class Session(SessionFacade[AsyncioCallers]):
-    """An open session; see `quorum.Session`. Made by `open_session`."""
-
-    propose = awaited(quorum.Session.propose)
 
 
 class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
@@ -222,16 +209,3 @@ connect = opener(quorum.connect, Client, make_error)
 serve = opener(quorum.serve, Replica, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)
-
-
-def open_session(
-    propose: Callable[[bytes], Awaitable[Any]],
-    *,
-    ttl: float | None = None,
-    timeout: float = inf,
-    random: Random | None = None,
-) -> AbstractAsyncContextManager[Session]:
-    """See `quorum.open_session`; `propose` is a coroutine function that runs in this loop."""
-    in_asyncio = as_trio_function(propose)
-    session = quorum.open_session(in_asyncio, ttl=ttl, timeout=timeout, random=random)
-    return open_facade(session, Session, make_error)

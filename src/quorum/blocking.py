@@ -13,25 +13,20 @@ fails, its methods raise the error, and so does the end of its `with` block. See
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager
 from functools import partial
-from math import inf
-from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import quorum
-from quorum.facades import ClientFacade, ServerFacade, SessionFacade, make_error
+from quorum.calls.undo import Claim
+from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
-from quorum.trio.remote.service import accept_clients
-from quorum.trio.undo import Claim
+from quorum.remote.service import accept_clients
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
     ThreadIterator,
-    as_trio_function,
     blocking,
     fail_after,
-    open_facade,
     opener,
     within,
 )
@@ -41,13 +36,11 @@ __all__ = [
     "Client",
     "Replica",
     "Server",
-    "Session",
     "accept_clients",
     "connect",
     "fail_after",
     "open_replica",
     "open_server",
-    "open_session",
     "serve",
     "within",
 ]
@@ -107,12 +100,6 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
     wait_applied = blocking(quorum.Server.wait_applied, writes=False)
     wait_leader = blocking(quorum.Server.wait_leader, writes=False)
     wait_role_change = blocking(quorum.Server.wait_role_change, writes=False)
-
-
-class Session(SessionFacade[ThreadCallers]):
-    """An open session; see `quorum.Session`. Made by `open_session`."""
-
-    propose = blocking(quorum.Session.propose)
 
 
 class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
@@ -221,16 +208,3 @@ connect = opener(quorum.connect, Client, make_error)
 serve = opener(quorum.serve, Replica, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)
-
-
-def open_session(
-    propose: Callable[[bytes], Any],
-    *,
-    ttl: float | None = None,
-    timeout: float = inf,
-    random: Random | None = None,
-) -> AbstractContextManager[Session]:
-    """See `quorum.open_session`; `propose` blocks, and each call of it has a thread of its own."""
-    in_thread = as_trio_function(propose)
-    session = quorum.open_session(in_thread, ttl=ttl, timeout=timeout, random=random)
-    return open_facade(session, Session, make_error)

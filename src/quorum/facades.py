@@ -12,9 +12,8 @@ from typing import Final
 from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId, Term
 from quorum.errors import Stopped
-from quorum.trio.remote.client import Client
+from quorum.remote.client import Client
 from quorum.trio.server import Server
-from quorum.trio.session import Session
 from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.from_threads import ThreadCallers, open_facade
 from quorumkit.bridge.opening import OPEN
@@ -58,25 +57,6 @@ class ServerFacade(Facade[C, Server]):
     @property
     def _has_thread(self) -> bool:
         return self.inner._loop.host.thread is not None  # noqa: SLF001 - its facade
-
-
-class SessionFacade(Facade[C, Session]):
-    """The attributes of `quorum.Session`."""
-
-    @property
-    def id(self) -> int:
-        """See `quorum.Session.id`."""
-        return self.inner.id
-
-    @property
-    def ttl(self) -> float:
-        """See `quorum.Session.ttl`."""
-        return self.inner.ttl
-
-    @property
-    def expired(self) -> bool:
-        """See `quorum.Session.expired`."""
-        return self.inner.expired
 
 
 class ClientFacade(Facade[C, Client]):

@@ -10,7 +10,7 @@ from catalog.features.services.queries import GossipServices
 from catalog.rpc.request import handlers_of
 from catalog.store.command import Command
 from catalog.store.query import Reply
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.watch.server import Subscriptions
 from tests.catalog.stores import Registry
 
@@ -42,7 +42,7 @@ class LocalReplica:
 
     def restart(self, epoch: str = "epoch") -> None:
         """Forget the clients, as another server would."""
-        replica = Replica(RaftServer(self._name), self.registry, epoch)  # type: ignore[arg-type]
+        replica = StoreReplica(RaftServer(self._name), self.registry, epoch)  # type: ignore[arg-type]
         self.subscriptions = Subscriptions(replica)
         self._handlers = {**replica.handlers(), **handlers_of(self.subscriptions)}
         self._nursery.start_soon(replica.run)

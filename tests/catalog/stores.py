@@ -7,7 +7,7 @@ from typing import Any
 
 from catalog import STANDARD, Applied, Command, Feature, Transaction
 from catalog.cluster.settings import AUTOPILOT_TABLE
-from catalog.config.autopilot import AutopilotConfigInForce
+from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.extend import Batch, Content
 from catalog.features.kv.commands import ReadKey
 from catalog.features.kv.table import KEY_TABLE
@@ -15,10 +15,10 @@ from catalog.features.kv.values import KeyValue
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import Change, NodeView, View
 from catalog.features.sessions.table import SESSION_TABLE
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.node.compose import CLUSTER
 from catalog.store.changes import CHANGES_MAX
-from catalog.store.schema import Schema
+from catalog.store.schema import FeatureSet
 from catalog.store.store import ReplicatedStore
 from catalog.store.topics import Topic
 from catalog.store.write import encode
@@ -26,7 +26,7 @@ from catalog.watch.feed import Delta, Feed
 from quorum.core.messages import Entries
 
 FEATURES = (CLUSTER, *STANDARD)
-SCHEMA = Schema(FEATURES)
+SCHEMA = FeatureSet(FEATURES)
 decode = SCHEMA.decode
 COMMANDS = tuple(kind for one in FEATURES for kind in one.commands if not kind.internal)
 """The single commands that clients can send."""
@@ -118,13 +118,13 @@ class Registry(ReplicatedStore):
     def get(self, key: str) -> KeyValue | None:
         return self[KEY_TABLE].get(key)
 
-    def sessions(self) -> tuple[Session, ...]:
+    def sessions(self) -> tuple[SessionRecord, ...]:
         return self[SESSION_TABLE].all()
 
-    def session(self, session_id: str) -> Session | None:
+    def session(self, session_id: str) -> SessionRecord | None:
         return self[SESSION_TABLE].get(session_id)
 
-    def rules(self) -> AutopilotConfigInForce | None:
+    def rules(self) -> ActiveAutopilotConfig | None:
         return self[AUTOPILOT_TABLE].get()
 
     def changes(self, name: str, after: int) -> tuple[Change, ...] | None:

@@ -14,7 +14,7 @@ from catalog.store.query import Reply
 from quorum.core import messages as raft
 from quorum.net import wire
 from quorum.net.framing import FrameReader, frame
-from quorum.trio.remote import protocol
+from quorum.remote import protocol
 from rumor.core import messages as gossip
 from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
 from rumor.wire.codec import LENGTH_BYTES, Wire, encode
@@ -73,7 +73,7 @@ CLIENT = [
 
 CATALOG = [
     frames.Hello(frames.VERSIONS, "blue", "s1", "5d41402abc4b2a76"),
-    frames.Call(1, "Get", True, dumps(Get("key")), accepts_partial=True),
+    frames.RequestFrame(1, "Get", True, dumps(Get("key")), accepts_partial=True),
     frames.Partial(1, b"part"),
     frames.Result(1, dumps(Reply(KeyValue("key", b"value"), 2), Get.RESULT)),
     frames.Failure(2, "no-leader", "nobody leads"),

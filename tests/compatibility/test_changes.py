@@ -20,7 +20,7 @@ from catalog.operator import TransferLeadership
 from catalog.testing import open_cluster
 from quorum.objects.commands import command_of
 from quorumkit.nursery import background_tasks
-from tests.quorum.trio.test_releases import Cluster
+from tests.quorum.calls.test_releases import Cluster
 
 NAMES = ("s1", "s2", "s3")
 Kind = Enum("Kind", {"http": "http"})

@@ -16,7 +16,7 @@ from catalog.rpc import frames
 from catalog.rpc.connections import open_connections
 from catalog.rpc.serving import Serving
 from quorum.net import connection, identities, wire
-from quorum.trio.remote import channel, protocol, service
+from quorum.remote import channel, protocol, service
 from quorumkit.versions import Versions
 from rumor.trio import opening
 from rumor.trio.memory import MemoryNetwork
@@ -24,7 +24,7 @@ from rumor.wire import codec
 from tests.catalog.conftest import Agents
 from tests.catalog.rpc.test_connections import Handler
 from tests.catalog.standard import REQUESTS
-from tests.quorum.trio.test_client import App, Servers
+from tests.quorum.remote.test_client import App, Servers
 
 ADDITIONS = b"\xff\x00a field of a later release".ljust(255)
 PATIENCE = 40.0

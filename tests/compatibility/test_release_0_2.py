@@ -16,13 +16,13 @@ from catalog.rpc.connections import open_connections
 from catalog.rpc.serving import Serving
 from quorum.backup import restore
 from quorum.cli.app import main
-from quorum.trio.remote import channel
+from quorum.remote import channel
 from tests.catalog.rpc.test_connections import Handler
 from tests.catalog.standard import REQUESTS
 from tests.compatibility import messages
 from tests.compatibility.test_formats import files_in
 from tests.compatibility.write_samples import SHOPS, open_shop, settings_of
-from tests.quorum.trio.test_client import App, Servers
+from tests.quorum.remote.test_client import App, Servers
 
 EARLIER = "has format .* not damaged, .* use the earlier release"
 

@@ -91,10 +91,6 @@ def test_threads_have_servers():
         servers["cem"].read_barrier()
         assert 42 == servers["cem"].look(lambda: settings["cem"]["machine"].machine.total)
         assert leader.term == leader.statistics().term
-        with blocking.open_session(leader.propose) as session:
-            assert 43 == session.propose(b"1")
-            assert (False, session.inner.id) == (session.expired, session.id)
-            assert session.ttl > 1
         with blocking.fail_after(0.01), pytest.raises(TimeoutError):
             leader.wait_applied(10**9)
     with pytest.raises(Stopped):
@@ -122,8 +118,6 @@ def test_asyncio_has_servers():
                 lambda: settings["cem"]["machine"].machine.total
             )
             assert leader.term == (await leader.statistics()).term
-            async with aio.open_session(leader.propose) as session:
-                assert 301 == await session.propose(b"1")
         with pytest.raises(Stopped):
             await leader.propose(b"1")
 

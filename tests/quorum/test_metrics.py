@@ -20,8 +20,8 @@ from quorum.health import check
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.testing import open_cluster
 from quorum.trio.counters import Counters
-from tests.quorum.trio.test_batches import Notes
-from tests.quorum.trio.test_slow_calls import parts
+from tests.quorum.calls.test_batches import Notes
+from tests.quorum.calls.test_slow_calls import parts
 
 
 def samples(registry):

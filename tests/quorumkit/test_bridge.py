@@ -14,7 +14,6 @@ from functools import partial
 import outcome
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
 
 import quorum.blocking
 import rumor.blocking
@@ -27,7 +26,6 @@ from quorumkit.bridge.from_asyncio import open_facade as tasks_entered
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
     ThreadIterator,
-    as_trio_function,
     fail_after,
 )
 from quorumkit.bridge.from_threads import open_facade as threads_entered
@@ -515,16 +513,6 @@ def test_the_thread_ends_with_the_last_block():
         assert thread.is_alive()
     thread.join(PATIENCE)
     assert not thread.is_alive()
-
-
-async def test_a_function_that_blocks_takes_no_thread_from_others(nursery):
-    """The function may wait for DNS lookups or snapshots, which need trio's worker threads."""
-    over = threading.Event()
-    nursery.start_soon(as_trio_function(over.wait), PATIENCE)
-    await wait_all_tasks_blocked()
-    borrowed = trio.to_thread.current_default_thread_limiter().borrowed_tokens
-    over.set()
-    assert 0 == borrowed
 
 
 @pytest.mark.long

@@ -74,7 +74,7 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
     done = subprocess.run(line, capture_output=True, text=True, check=True)
 
     heavy = ("quorum.trio", "rumor.trio", "catalog.node.running", "catalog.node.server")
-    sessions = {"quorum.trio", "quorum.trio.retry", "quorum.trio.session"}
+    sessions = {"quorum.trio", "quorum.calls.retry", "quorum.calls.session"}
     assert sessions == {name for name in done.stdout.split() if name.startswith(heavy)}
 
 

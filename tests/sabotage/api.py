@@ -8,13 +8,13 @@ import pytest
 from attrs import frozen
 
 from quorum.batteries import Leases, leases, lock
+from quorum.calls.undo import Claim
 from quorum.core.extensions import clock, readiness
 from quorum.machine import local_errors
 from quorum.machine.sessions import Sessions
 from quorum.net.tcp import TcpLinks
+from quorum.objects.active_schema import ActiveSchema
 from quorum.objects.replicated_object import Replicated
-from quorum.objects.schema_in_force import SchemaInForce
-from quorum.trio.undo import Claim
 from tests.sabotage.rows import Row, Verdict, broken
 from tests.simulation.api.run import SCENARIOS, run
 
@@ -83,7 +83,7 @@ def api_key_expires_early(patch):
 @broken(Procedure("roll_back", "No server stops|Nothing new before|Releases work together"))
 def api_new_fields_written(patch):
     """The new release writes its new fields before the upgrade."""
-    patch.setattr(SchemaInForce, "write", lambda _schema, _key, plain: plain)
+    patch.setattr(ActiveSchema, "write", lambda _schema, _key, plain: plain)
 
 
 @broken(Procedure("upgrade", "A migration runs once"))

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
+from quorum.calls.batches import Batches, CallBatch, QueuedCall
 from quorum.machine.sessions import Sessions
-from quorum.objects.commands import Command
+from quorum.objects.commands import CommandMethod
+from quorum.remote.answers import Answers
 from quorum.sqlite.calls import Calls
 from quorum.sqlite.writer import Writer
-from quorum.trio.batches import Batch, Batches, Call
-from quorum.trio.remote.answers import Answers
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
-TESTS = "tests/quorum/trio/test_batches.py::test_"
+TESTS = "tests/quorum/calls/test_batches.py::test_"
 
 
 @broken(Named(TESTS + "a_cancelled_call_is_not_repeated_with_its_batch"))
 def cancelled_call_repeated(patch):
     """Each attempt of a batch has all its calls."""
-    patch.setattr(Batch, "requests", lambda batch: [call.request for call in batch.calls])
+    patch.setattr(CallBatch, "requests", lambda batch: [call.request for call in batch.calls])
 
 
 @broken(Procedure("do_nothing", "Nothing was written"))
@@ -27,30 +27,30 @@ def api_cancelled_call_sent(patch):
     def sabotaged(call):
         call._task = None
 
-    patch.setattr(Call, "cancel", sabotaged)
+    patch.setattr(QueuedCall, "cancel", sabotaged)
 
 
 @broken(Procedure("do_nothing", "Exactly once"))
 def api_results_mixed_up(patch):
     """The callers of a batch get the results in another order."""
-    settle = Batch.settle
+    settle = CallBatch.settle
 
     def sabotaged(batch, answers):
         settle(batch, [(len(batch.calls) - 1 - position, it) for position, it in answers])
 
-    patch.setattr(Batch, "settle", sabotaged)
+    patch.setattr(CallBatch, "settle", sabotaged)
 
 
 @broken(Named(TESTS + "each_moment_is_unique[replica]"))
 def moment_shared(patch):
     """Commands that take a `Moment` share an entry."""
-    patch.setattr("quorum.trio.batches.MOMENTS_MAX", 256)
+    patch.setattr("quorum.calls.batches.MOMENTS_MAX", 256)
 
 
 @broken(Named(TESTS + "a_moment_is_unique_if_the_client_does_not_know_of_it"))
 def server_trusts_batch(patch):
     """A server relies on the client to keep such commands apart."""
-    patch.setattr("quorum.trio.remote.service.MOMENTS_MAX", 256)
+    patch.setattr("quorum.remote.service.MOMENTS_MAX", 256)
 
 
 @broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))
@@ -69,7 +69,7 @@ def read_joins_late(patch):
 @broken(Named(TESTS + "requests_are_limited_in_bytes[replica]"))
 def batch_of_any_size(patch):
     """The size of a call does not count."""
-    patch.setattr("quorum.trio.batches.CALL_OVERHEAD_BYTES", -4000)
+    patch.setattr("quorum.calls.batches.CALL_OVERHEAD_BYTES", -4000)
 
 
 @broken(Named(TESTS + "results_have_their_own_limits[replica]"))
@@ -109,4 +109,4 @@ def rollback_undoes_neighbours(patch):
 @broken(Named(TESTS + "a_paused_database_is_resumed_beside_waiting_calls"))
 def own_command_shares_entry(patch):
     """The command that ends a pause is refused together with the others."""
-    patch.setattr(Command, "is_alone", property(lambda _: False))
+    patch.setattr(CommandMethod, "is_alone", property(lambda _: False))

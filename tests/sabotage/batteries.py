@@ -5,9 +5,9 @@ from __future__ import annotations
 import trio
 
 from quorum.batteries import leases, lock
+from quorum.calls.undo import Claim
 from quorum.objects.batch_format import join_calls
-from quorum.trio.remote.service import Service
-from quorum.trio.undo import Claim
+from quorum.remote.service import Service
 from quorumkit.leased import Leased
 from tests.sabotage.rows import Named, broken
 
@@ -20,7 +20,7 @@ def lease_trusted_for_too_long(patch):
 
 ELECTION = "tests/quorum/batteries/test_election.py::"
 LEASES = "tests/quorum/batteries/test_leases.py::"
-CLIENT = "tests/quorum/trio/test_client.py::"
+CLIENT = "tests/quorum/remote/test_client.py::"
 
 
 @broken(Named(LEASES + "test_no_key_is_taken_over_before_its_ttl_has_passed"))

@@ -13,7 +13,7 @@ from catalog.features.kv.queries import Get
 from catalog.node.client import Scoped
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.store.write import OPEN_SESSION, Write
 from catalog.wan.pool import Pool
 from catalog.watch.requests import Watch
@@ -66,12 +66,12 @@ def write_sent_again(patch: pytest.MonkeyPatch) -> None:
 
 def drop_envelopes(patch: pytest.MonkeyPatch) -> None:
     """Let the leader open sessions, and append commands without them."""
-    append = Replica._append
+    append = StoreReplica._append
 
-    async def sabotaged(replica: Replica, payload: bytes, envelope: bytes = b"") -> Any:
+    async def sabotaged(replica: StoreReplica, payload: bytes, envelope: bytes = b"") -> Any:
         return await append(replica, payload, envelope if envelope == OPEN_SESSION else b"")
 
-    patch.setattr(Replica, "_append", sabotaged)
+    patch.setattr(StoreReplica, "_append", sabotaged)
 
 
 @broken(across("Once|Linearizability"))

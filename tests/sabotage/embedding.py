@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from quorum.batteries import containers, sizes
-from quorum.objects.commands import Command
-from quorum.trio.remote.channel import Channel
-from quorum.trio.remote.service import Service
-from quorum.trio.session import Session
+from quorum.calls.session import Session
+from quorum.objects.commands import CommandMethod
+from quorum.remote.channel import Channel
+from quorum.remote.service import Service
 from tests.sabotage.rows import Named, broken
 
 TYPES = "tests/quorum/objects/test_application_types.py::"
-SLOW = "tests/quorum/trio/test_slow_calls.py::"
-CLIENT = "tests/quorum/trio/test_client.py::"
+SLOW = "tests/quorum/calls/test_slow_calls.py::"
+CLIENT = "tests/quorum/remote/test_client.py::"
 SIZES = "tests/quorum/batteries/test_sizes.py::"
 
 
 @broken(Named(TYPES + "test_a_result_that_would_arrive_changed_is_an_error"))
 def result_not_checked(patch):
     """A result is converted as its annotation says, whatever its value."""
-    patch.setattr(Command, "plain_result", lambda self, result: self._result.plain(result))
+    patch.setattr(CommandMethod, "plain_result", lambda self, result: self._result.plain(result))
 
 
 @broken(Named(SIZES + "test_a_value_without_parts_counts_with_its_encoding"))
@@ -36,13 +36,13 @@ def default_has_no_size(patch):
 @broken(Named(CLIENT + "test_a_client_without_the_type_arguments_gets_no_other_values"))
 def untyped_client_served(patch):
     """A client that does not know the class of the items gets their encodings."""
-    patch.setattr(Command, "check_untyped_client", lambda _: None)
+    patch.setattr(CommandMethod, "check_untyped_client", lambda _: None)
 
 
 @broken(Named(CLIENT + "test_a_client_of_another_release_gets_no_converted_results"))
 def client_converts_result(patch):
     """A client converts a result as its own annotation says."""
-    patch.setattr(Command, "client_result", Command.decode_result)
+    patch.setattr(CommandMethod, "client_result", CommandMethod.decode_result)
 
 
 @broken(Named(SLOW + "test_slow_calls_outlast_the_inner_timeouts_and_each_other"))
@@ -63,7 +63,7 @@ def slow_answer_forgotten(patch):
     patch.setattr(Service, "_keep_answer", lambda *_: None)
 
 
-@broken(Named("tests/quorum/trio/test_fairness.py::test_first_callers_take_turns"))
+@broken(Named("tests/quorum/calls/test_fairness.py::test_first_callers_take_turns"))
 def waiting_caller_overtaken(patch):
     """A new caller takes the place in the window for which another one was woken."""
     free = vars(Session)["_free"].fget

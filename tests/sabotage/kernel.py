@@ -17,7 +17,7 @@ def admitted_without_a_feature(patch):
     patch.setattr("catalog.cluster.autopilot_task.lacks", lambda *_: "")
 
 
-@broken(Named(ADMISSION + "test_a_server_that_left_does_not_return_below_the_version_in_force"))
+@broken(Named(ADMISSION + "test_a_server_that_left_does_not_return_below_the_active_version"))
 def returned_without_a_feature(patch):
     """The autopilot adds a server with data, whatever its release."""
     patch.setattr(ServerState, "eligible", property(lambda one: one.status.value == "alive"))

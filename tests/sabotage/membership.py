@@ -93,7 +93,7 @@ def configuration_kept(patch):
 
 
 @broken(Seeds("Configuration|Commit|Election", {"faults": CHANGES}))
-def in_force_when_committed(patch):
+def active_when_committed(patch):
     """A configuration takes effect when it is committed, instead of when it is appended."""
     states = {}
     hear = Raft._handle

@@ -35,7 +35,7 @@ def caught_disk_error_forgotten(patch):
 
 @broken(Named(f"{SQLITE}/test_migrations.py::test_every_way_to_change_a_table_keeps_its_children"))
 def foreign_keys_on_in_migrations(patch):
-    """Rebuilds a table while its children's `ON DELETE CASCADE` is in force."""
+    """Rebuilds a table while its children's `ON DELETE CASCADE` is active."""
     begin = files.Files.begin
     patch.setattr(files.Files, "begin", lambda self, **_: begin(self))
 

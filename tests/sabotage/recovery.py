@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from quorum.batteries import Leases, lock
+from quorum.calls import retry
 from quorum.core import membership
 from quorum.core.extensions import readiness
 from quorum.core.state import State
@@ -12,9 +13,9 @@ from quorum.machine.sessions import Sessions
 from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.pending.requests import Pending
+from quorum.remote import channel
 from quorum.settings import Settings
-from quorum.trio import recovery, retry, server
-from quorum.trio.remote import channel
+from quorum.trio import recovery, server
 from tests.sabotage.rows import Named, broken
 
 BACKUP = "tests/quorum/cli/test_backup.py::test_"
@@ -84,7 +85,7 @@ def bootstrap_without_search(patch):
 WIPED = "test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_down"
 
 
-@broken(Named(f"tests/quorum/trio/test_serve.py::{WIPED}"))
+@broken(Named(f"tests/quorum/replica/test_serve.py::{WIPED}"))
 def majority_founds_alone(patch):
     """`serve` founds a cluster although a member has not answered."""
     parts = Settings.parts
@@ -109,7 +110,7 @@ def first_attempt_without_timeout(patch):
     patch.setattr(Pending, "_next_expiry", lambda _: float("inf"))
 
 
-@broken(Named("tests/quorum/trio/test_retry.py::test_a_late_attempt_is_cancelled_at_the_timeout"))
+@broken(Named("tests/quorum/calls/test_retry.py::test_a_late_attempt_is_cancelled_at_the_timeout"))
 def late_attempt_without_timeout(patch):
     """An attempt that begins just before the timeout gets the whole time again."""
     patch.setattr(retry, "within", lambda _, attempt: attempt())

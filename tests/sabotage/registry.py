@@ -34,8 +34,8 @@ from catalog.features.sessions.table import require_session
 from catalog.rpc.request import Consistency
 from catalog.store.changes import ChangeLog
 from catalog.store.leases import ExpireRow, LeaseClock
-from catalog.store.replica import Replica
-from catalog.store.schema import Schema
+from catalog.store.replica import StoreReplica
+from catalog.store.schema import FeatureSet
 from catalog.store.store import ReplicatedStore
 from catalog.store.versions import RaiseVersions
 from catalog.watch.subscriptions import BaseSubscription
@@ -121,17 +121,17 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Linearizability"))
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     """A server answers a default read with what this server has, as if it were the newest."""
-    prepare = Replica._prepare
+    prepare = StoreReplica._prepare
 
     async def sabotaged(
-        replica: Replica, consistency: Consistency, max_stale: float | None = None
+        replica: StoreReplica, consistency: Consistency, max_stale: float | None = None
     ) -> float:
         if consistency is Consistency.STALE:
             return await prepare(replica, consistency, max_stale)
         await trio.lowlevel.checkpoint()
         return 0.0
 
-    patch.setattr(Replica, "_prepare", sabotaged)
+    patch.setattr(StoreReplica, "_prepare", sabotaged)
 
 
 @broken(RegistryRuns("Linearizability"))
@@ -144,7 +144,7 @@ def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Age"))
 def age_hidden(patch: pytest.MonkeyPatch) -> None:
     """Stale results report an age of zero."""
-    patch.setattr(Replica, "age", property(lambda _: 0.0))
+    patch.setattr(StoreReplica, "age", property(lambda _: 0.0))
 
 
 @broken(
@@ -167,11 +167,11 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
 def answered_without_news(patch: pytest.MonkeyPatch) -> None:
     """A blocking query returns immediately, without a change."""
 
-    async def sabotaged(_: Replica, __: object, ___: int, found: Any) -> Any:
+    async def sabotaged(_: StoreReplica, __: object, ___: int, found: Any) -> Any:
         await trio.lowlevel.checkpoint()
         return found
 
-    patch.setattr(Replica, "_wait_above", sabotaged)
+    patch.setattr(StoreReplica, "_wait_above", sabotaged)
 
 
 # --- subscriptions ----------------------------------------------------------------------------
@@ -287,8 +287,10 @@ def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
 )
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     """A server validates commands when they are applied: a later version would refuse old ones."""
-    decode = Schema.decode
-    patch.setattr(Schema, "decode", lambda schema, data, **_: decode(schema, data, validate=True))
+    decode = FeatureSet.decode
+    patch.setattr(
+        FeatureSet, "decode", lambda schema, data, **_: decode(schema, data, validate=True)
+    )
 
 
 @broken(
@@ -356,8 +358,10 @@ def new_command_accepted_early(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def version_raised_by_the_leader_alone(patch: pytest.MonkeyPatch) -> None:
-    """A leader puts its own versions in force, whatever the other servers support."""
-    patch.setattr("catalog.store.replica.may_put_in_force", lambda server, **_: server.is_leader)
+    """A leader activates its own versions, whatever the other servers support."""
+    patch.setattr(
+        "catalog.store.replica.may_activate_release", lambda server, **_: server.is_leader
+    )
 
 
 @broken(
@@ -387,7 +391,7 @@ def triggers_of_a_new_feature_run_early(patch: pytest.MonkeyPatch) -> None:
 )
 def internal_commands_open_to_clients(patch: pytest.MonkeyPatch) -> None:
     """A client can send the commands that only servers may write."""
-    patch.setattr(Schema, "is_public", lambda *_: True)
+    patch.setattr(FeatureSet, "is_public", lambda *_: True)
 
 
 @broken(

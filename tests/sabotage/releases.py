@@ -2,38 +2,40 @@
 
 from __future__ import annotations
 
+from quorum.calls import retry
 from quorum.core.extensions import versions
 from quorum.machine import state_machine
+from quorum.objects.active_schema import ActiveSchema
 from quorum.objects.replicated_object import Replicated
-from quorum.objects.schema_in_force import SchemaInForce
-from quorum.trio import applier, replica, retry
+from quorum.replica import replica
+from quorum.trio import applier
 from tests.sabotage.rows import Named, broken
 
-TESTS = "tests/quorum/trio/test_releases.py"
+TESTS = "tests/quorum/calls/test_releases.py"
 CORE = "tests/quorum/core/extensions/test_versions.py"
 
 
 @broken(Named(f"{TESTS}::test_nothing_new_is_written_before_the_upgrade"))
 def new_fields_written(patch):
     """Writes in the schema of this release, instead of the cluster's."""
-    patch.setattr(SchemaInForce, "write", lambda _self, _key, plain: plain)
+    patch.setattr(ActiveSchema, "write", lambda _self, _key, plain: plain)
 
 
 @broken(Named(f"{TESTS}::test_two_releases_may_send_their_first_commands_at_once"))
 def new_fields_not_skipped(patch):
     """Stops an old release at a new field that has its default."""
-    patch.setattr(SchemaInForce, "read", lambda _self, _key, plain: plain)
+    patch.setattr(ActiveSchema, "read", lambda _self, _key, plain: plain)
 
 
 @broken(Named(f"{TESTS}::test_new_commands_work_as_soon_as_the_upgrade_returns"))
 def schema_outlives_the_upgrade(patch):
-    """Keeps the old schema in force after the upgrade."""
-    patch.setattr(Replicated, "upgrade", lambda self, version: setattr(self, "in_force", version))
+    """Keeps the old schema active after the upgrade."""
+    patch.setattr(Replicated, "upgrade", lambda self, version: setattr(self, "active", version))
 
 
 @broken(Named(f"{TESTS}::test_nothing_new_is_written_before_the_upgrade"))
 def call_encoded_before_replay(patch):
-    """Encodes a call before the restarted server knows the schema in force."""
+    """Encodes a call before the restarted server knows the active schema."""
 
     def encode_at_once(machine, *call):
         return machine.encode_call(*call)
@@ -81,7 +83,7 @@ CHANGES = "tests/compatibility/test_changes.py"
 @broken(Named(f"{CHANGES}::test_a_release_that_would_change_data_does_not_run"))
 def changed_default_accepted(patch):
     """Runs a release that has other defaults than the recorded one."""
-    patch.setattr(SchemaInForce, "check", lambda *_, **__: None)
+    patch.setattr(ActiveSchema, "check", lambda *_, **__: None)
 
 
 @broken(Named(f"{CHANGES}::test_an_addition_works_once_all_servers_have_it"))
@@ -99,7 +101,7 @@ def oldest_founder_overlooked(patch):
 @broken(Named(f"{TESTS}::test_a_new_cluster_begins_at_the_newest_version"))
 def first_command_does_not_wait(patch):
     """Applies the first command of a new cluster before its migrations."""
-    patch.setattr("quorum.trio.releases.WAIT_SECONDS", 0)
+    patch.setattr("quorum.calls.releases.WAIT_SECONDS", 0)
 
 
 @broken(
@@ -107,4 +109,4 @@ def first_command_does_not_wait(patch):
 )
 def replacements_overlooked(patch):
     """Runs a release that has removed a field, changed a type or renumbered an enum."""
-    patch.setattr("quorum.objects.schema_in_force._LOST", {})
+    patch.setattr("quorum.objects.active_schema._LOST", {})

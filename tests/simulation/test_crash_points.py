@@ -19,7 +19,7 @@ def test_the_script_has_one_of_everything():
     counts = rig.observer.counts
     assert 3 == counts["election"] == counts["step-down"] + 1
     assert counts["snapshot taken"] >= 3
-    assert counts["snapshot in force"] >= 2
+    assert counts["active snapshot"] >= 2
     assert counts["joint configuration"] >= 1
     assert rig.observer.commit >= 15
     assert 0 == rig.crashes

@@ -52,7 +52,7 @@ class DiskLoss(Nemesis):
 
     def _steal(self) -> None:
         world = self.world
-        names = self._in_force().voters
+        names = self._active().voters
         node = world.nodes[world.random.choice(names)]
         if self.replaced < len(SPARES):
             node.frozen = True  # it is not started again
@@ -62,7 +62,7 @@ class DiskLoss(Nemesis):
     def _replace(self, lost: Node) -> None:
         """Ask for what `Server.replace_member` asks for, until it is done."""
         world = self.world
-        spare, members = SPARES[self.replaced], self._in_force()
+        spare, members = SPARES[self.replaced], self._active()
         if spare in members.voters and lost.id not in members.everyone and not members.joint:
             self.lost, self.replaced = None, self.replaced + 1
             return
@@ -76,7 +76,7 @@ class DiskLoss(Nemesis):
             self._tag -= 1
             world.post(world.nodes[world.leader], MembersProposed(self._tag, wanted))
 
-    def _in_force(self) -> Members:
+    def _active(self) -> Members:
         views = self.world.observer.views
         newest = max(sorted(views), key=lambda name: views[name].commit)
         chain = views[newest].log.configurations

@@ -37,7 +37,7 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
     for fault in ("leader cut off", "slow links", "wiped disk", "second bootstrap"):
         assert total.faults[fault], fault
     events = ("election", "step-down", "truncation", "joint configuration", "disk replaced")
-    quieter = ("snapshot taken", "snapshot in force", "learner promoted", "read under a lease")
+    quieter = ("snapshot taken", "active snapshot", "learner promoted", "read under a lease")
     for event in (*events, *quieter):
         assert total.events[event], event
     assert total.commits > 1000

@@ -69,9 +69,9 @@ class Autopilot:
     _agents: KnownAgents
     _connections: Connections
     _config: Callable[[], AutopilotConfig]
-    """Returns the thresholds in force."""
+    """Returns the active thresholds."""
     _required: Callable[[], Mapping[str, int]] = dict
-    """Returns the features that a server needs, with their versions in force."""
+    """Returns the features that a server needs, with their active versions."""
     _tracker: HealthTracker = Factory(HealthTracker)
     _term: int = 0
     _begun: float = Factory(trio.current_time)

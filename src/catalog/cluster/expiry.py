@@ -14,7 +14,7 @@ from catalog.rpc.request import answers
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.content import BaseTable
 from catalog.store.leases import LeaseClock, RenewRow
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.store.topics import ALL, KEY
 from catalog.store.transactions import Batch, batches
 from quorum import NotLeader
@@ -31,7 +31,7 @@ was paused or blocked, and could not take renewals."""
 class Expiry:
     """Renews and removes rows while this server leads."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: StoreReplica) -> None:
         self._replica = replica
         self._db = replica.store
         self._tables = [table for table in self._db.tables.values() if table.ttl is not None]
@@ -118,9 +118,9 @@ class Expiry:
         """Bring the clocks up to date with the tables; start new ones in each term."""
         raft, now = self._replica.server, self._now()
         check_leader(raft)
-        if self._started != (raft.term, self._db.in_force):
+        if self._started != (raft.term, self._db.active):
             self._clocks = {table: LeaseClock(table.name) for table in self._tables}
-            self._started, self._followed = (raft.term, self._db.in_force), None
+            self._started, self._followed = (raft.term, self._db.active), None
         for table in filter(self._db.has_ttl, self._tables):
             clock, rows = self._clocks[table], self._db[table]
             changes = None if self._followed is None else rows.changes(*ALL, self._followed)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-from catalog.config.autopilot import AutopilotConfigInForce
+from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.limits import check_name
 from catalog.rpc.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Consistency, Request, request
@@ -131,5 +131,5 @@ class Health(Request[HealthReport]):
 
 @request(Answerer.LEADER, needs=need("operator", READ))
 @frozen
-class GetAutopilotConfig(Request[AutopilotConfigInForce]):
+class GetAutopilotConfig(Request[ActiveAutopilotConfig]):
     """Return the configuration that the leader applies; `SetAutopilotConfig` changes it."""

@@ -9,7 +9,7 @@ from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog.cluster.operator import GetAutopilotConfig
-from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
+from catalog.config.autopilot import ActiveAutopilotConfig, AutopilotConfig
 from catalog.limits import check_index
 from catalog.rpc.needs import READ, WRITE, Need
 from catalog.rpc.request import answers
@@ -18,11 +18,11 @@ from catalog.store.content import Store
 from catalog.store.table import Table
 
 if TYPE_CHECKING:
-    from catalog.store.replica import Replica
+    from catalog.store.replica import StoreReplica
 
 AUTOPILOT_TABLE: Final = Table(
     "autopilot",
-    AutopilotConfigInForce,
+    ActiveAutopilotConfig,
     key="",
     watch_needs=lambda _index, _value: [Need("operator", READ)],
 )
@@ -33,18 +33,18 @@ AUTOPILOT_TABLE: Final = Table(
 class AutopilotSettings:
     """The configuration in the catalog, or else that of this server's settings."""
 
-    _replica: Replica
+    _replica: StoreReplica
     _default: AutopilotConfig
 
-    def in_force(self) -> AutopilotConfigInForce:
+    def active(self) -> ActiveAutopilotConfig:
         """Return the configuration with its indexes."""
-        return self._replica.store[AUTOPILOT_TABLE].get() or AutopilotConfigInForce(self._default)
+        return self._replica.store[AUTOPILOT_TABLE].get() or ActiveAutopilotConfig(self._default)
 
     @answers(GetAutopilotConfig)
-    async def read(self, _request: GetAutopilotConfig) -> AutopilotConfigInForce:
+    async def read(self, _request: GetAutopilotConfig) -> ActiveAutopilotConfig:
         """Return the configuration that the leader applies."""
         await self._replica.barrier()
-        return self.in_force()
+        return self.active()
 
 
 @frozen
@@ -59,7 +59,7 @@ class SetAutopilotConfig(Command[None]):
         """See `Command.apply`."""
         table = db[AUTOPILOT_TABLE]
         check_cas(self.cas, table.get(), "the autopilot's configuration")
-        table.put(AutopilotConfigInForce(self.config))
+        table.put(ActiveAutopilotConfig(self.config))
 
     def needs(self, _db: Store) -> Iterable[Need]:
         """See `Command.needs`."""

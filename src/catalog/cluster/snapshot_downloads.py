@@ -13,7 +13,7 @@ from catalog.errors import Overloaded
 from catalog.rpc.errors import OtherServer
 from catalog.rpc.request import answers
 from catalog.store.command import Applied
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES, AppendChunk
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 
@@ -35,7 +35,7 @@ class Download:
 class Snapshots:
     """Answers the requests about snapshots."""
 
-    _replica: Replica
+    _replica: StoreReplica
     _downloads: dict[str, Download] = field(factory=dict)
     """The snapshots that are kept, by token."""
 

@@ -37,7 +37,7 @@ class AutopilotConfig:
 
 
 @frozen
-class AutopilotConfigInForce:
+class ActiveAutopilotConfig:
     """The configuration in use, with its indexes."""
 
     config: AutopilotConfig

@@ -24,7 +24,7 @@ from catalog.node.feature import Feature, check_features, requests_of
 from catalog.node.running import Reloader, RunningNode, kernel_requests
 from catalog.node.server import ServerPlan
 from catalog.rpc.network import Network
-from catalog.store.schema import Schema
+from catalog.store.schema import FeatureSet
 from catalog.store.store import ReplicatedStore
 from catalog.wan.pool import open_pool
 from quorumkit.nursery import background_tasks
@@ -71,7 +71,7 @@ async def compose(
     """
     check_features(features)
     random = random or Random()
-    versions = Schema((CLUSTER, *features)).supported
+    versions = FeatureSet((CLUSTER, *features)).supported
     requests = requests_of(kernel_requests(), features)
     server = ServerPlan(
         partial(machine, (CLUSTER, *features)),

@@ -51,7 +51,7 @@ class Feature:
     """The constructors of the parts that run on each server, once it takes part in Raft."""
     on_leader: Sequence[LeaderWork] = field(default=(), kw_only=True)
     """Work for the leader. Each function runs after an election, after changes of the members,
-    after the restore of a backup, and when a release comes into force. It returns the seconds
+    after the restore of a backup, and when a release becomes active. It returns the seconds
     until it is due anyway, or `None`. After an error it is repeated. It begins only when the
     leader's tables have all acknowledged writes, and is cancelled when the leadership ends."""
 

@@ -27,11 +27,11 @@ from catalog.rpc.request import answered_by, handlers_of
 from catalog.store.command import Applied, Command
 from catalog.store.machine import machine_of
 from catalog.store.query import Query
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.store.store import ReplicatedStore
 from catalog.store.topics import WHOLE_STORE
 from catalog.watch.server import Subscriptions
-from quorum.trio.releases import RELEASE_SECONDS
+from quorum.calls.releases import RELEASE_SECONDS
 from quorumkit.nursery import background_tasks
 
 log = logging.getLogger("catalog")
@@ -47,7 +47,7 @@ FAULT_SECONDS: Final = 5.0
 
 SERVER_REQUESTS: Final = tuple(
     kind
-    for one in (Replica, Autopilot, AutopilotSettings, Expiry, Snapshots, Subscriptions)
+    for one in (StoreReplica, Autopilot, AutopilotSettings, Expiry, Snapshots, Subscriptions)
     for kind in answered_by(one)
 )
 """The requests of the kernel that servers answer."""
@@ -84,13 +84,13 @@ class RunningServer:
         self._started = trio.current_time()
         self.db = db
         """The tables of this replica. Only commands may change them."""
-        self.replica = Replica(raft, db, raft.statistics().cluster_id)
+        self.replica = StoreReplica(raft, db, raft.statistics().cluster_id)
         settings = AutopilotSettings(self.replica, config.autopilot)
         self.autopilot = Autopilot(
             raft,
             node.agents,
             node.connections,
-            lambda: settings.in_force().config,
+            lambda: settings.active().config,
             lambda: db.versions,
         )
         self.expiry = Expiry(self.replica)
@@ -170,7 +170,7 @@ class RunningServer:
             work: returns the seconds until it is due again. It also runs after each election,
                 once `db` has all earlier writes, and it is cancelled when the leadership ends.
             wait_change: waits for a change that makes the work due; by default, of the members,
-                a restore, or a release that comes into force.
+                a restore, or a release that becomes active.
             collect: seconds to wait for further changes after the first one.
 
         """
@@ -186,7 +186,7 @@ class RunningServer:
             nursery.start_soon(self.expiry.run)
             for part in self.parts:
                 nursery.start_soon(part.run)
-            nursery.start_soon(self.while_leading, self._put_in_force)
+            nursery.start_soon(self.while_leading, self._activate_release)
             for work in self._leader_work:
                 nursery.start_soon(self.while_leading, partial(self._do_work, work))
 
@@ -213,9 +213,9 @@ class RunningServer:
             log.exception("the leader's work failed, and is repeated in %g s", FAULT_SECONDS)
             return FAULT_SECONDS
 
-    async def _put_in_force(self) -> float:
-        await self.replica.put_in_force()
-        return inf if self.db.is_in_force else RELEASE_SECONDS
+    async def _activate_release(self) -> float:
+        await self.replica.activate_release()
+        return inf if self.db.is_active else RELEASE_SECONDS
 
 
 class ServerTask:

@@ -32,7 +32,7 @@ FAULTS = (
 """The errors of a connection. They end the connection, and never the agent."""
 
 
-class Channel:
+class FrameStream:
     """Sends and receives frames on a stream; `write` must run in a separate task."""
 
     def __init__(self, stream: trio.abc.Stream, *, frame_bytes_max: int) -> None:

@@ -21,7 +21,7 @@ from attrs import define, evolve, field
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
-from catalog.rpc.channel import FAULTS, Channel
+from catalog.rpc.channel import FAULTS, FrameStream
 from catalog.rpc.codec import REQUEST, Packed, dumps, unpacked
 from catalog.rpc.errors import ConnectionLost, Unreachable, raised
 from catalog.rpc.frames import (
@@ -29,13 +29,13 @@ from catalog.rpc.frames import (
     CALL_BYTES_MAX,
     MAGIC,
     VERSIONS,
-    Call,
     Cancel,
     Failure,
     Frame,
     Hello,
     Partial,
     Ping,
+    RequestFrame,
     Result,
 )
 from catalog.rpc.identity import ClusterIdentity, OtherCluster
@@ -132,7 +132,7 @@ class Connection:
     """One connection to an agent."""
 
     def __init__(
-        self, channel: Channel, address: str, identity: ClusterIdentity, cluster_id: str
+        self, channel: FrameStream, address: str, identity: ClusterIdentity, cluster_id: str
     ) -> None:
         self._identity = identity
         self._cluster_id = cluster_id
@@ -189,7 +189,7 @@ class Connection:
                     await self._channel.room()
             if not (self._channel.full or self.ended.is_set() or pending.ended):
                 self._channel.put(
-                    Call(number, type(request).__name__, no_forward, body, bool(push))
+                    RequestFrame(number, type(request).__name__, no_forward, body, bool(push))
                 )
                 sent = True
                 while pending.partials or not pending.ended:
@@ -371,7 +371,7 @@ class SocketConnections(Connections):
                     stream: Stream = raw
                     if self._trust is not None:
                         stream = await self._trust.dial(raw)
-                    channel = Channel(stream, frame_bytes_max=ANSWER_BYTES_MAX)
+                    channel = FrameStream(stream, frame_bytes_max=ANSWER_BYTES_MAX)
                     channel.put(evolve(self._hello, cluster_id=self.identity.id))
                     await channel.flush()
                     hello = _check_hello(await channel.receive(), self._hello)

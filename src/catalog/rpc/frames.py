@@ -5,9 +5,9 @@ All frames have the same layout, in big-endian order:
     length u32 · kind u8 · flags u8 · number i64 · length of the label u16 · label · body
 
 A connection starts with the four bytes `CAT1` and a `Hello` in each direction; the caller waits for
-the other's before it continues. Then it sends a `Call` for each request, and a `Cancel` if it no
-longer needs the answer. The other end sends a `Result` or a `Failure` for each call, in any order.
-`Partial` results may precede it if the call accepts them. The caller numbers its calls.
+the other's before it continues. Then it sends a `RequestFrame` for each request, and a `Cancel` if
+it no longer needs the answer. The other end sends a `Result` or a `Failure` for each call, in any
+order. `Partial` results may precede it if the call accepts them. The caller numbers its calls.
 The bodies are requests and their results as CBOR; see `catalog.rpc.codec`.
 
 A `Hello` offers a range of versions (`quorumkit.versions`): its number is oldest i32 · newest u32.
@@ -70,7 +70,7 @@ class Hello:
 
 
 @define
-class Call:
+class RequestFrame:
     """A request."""
 
     id: int
@@ -122,7 +122,7 @@ class Failure:
     text: str
 
 
-Frame: TypeAlias = Hello | Call | Cancel | Ping | Result | Partial | Failure
+Frame: TypeAlias = Hello | RequestFrame | Cancel | Ping | Result | Partial | Failure
 
 
 def encode(frame: Frame) -> bytes:
@@ -130,7 +130,7 @@ def encode(frame: Frame) -> bytes:
     match frame:
         case Result():
             return _pack(RESULT, frame.id, "", frame.body)
-        case Call():
+        case RequestFrame():
             flags = NO_FORWARD * frame.no_forward | ACCEPTS_PARTIAL * frame.accepts_partial
             return _pack(CALL, frame.id, frame.method, frame.body, flags)
         case Partial():
@@ -175,7 +175,9 @@ def _frame_of(kind: int, number: int, label: str, body: bytes, flags: int) -> Fr
     if kind == RESULT:
         return Result(number, body)
     if kind == CALL:
-        return Call(number, label, flags & NO_FORWARD != 0, body, flags & ACCEPTS_PARTIAL != 0)
+        return RequestFrame(
+            number, label, flags & NO_FORWARD != 0, body, flags & ACCEPTS_PARTIAL != 0
+        )
     if kind == PARTIAL:
         return Partial(number, body)
     if kind == FAILURE:

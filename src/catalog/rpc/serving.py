@@ -21,20 +21,20 @@ from attrs import evolve
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Overloaded, ProtocolError
-from catalog.rpc.channel import FAULTS, Channel
+from catalog.rpc.channel import FAULTS, FrameStream
 from catalog.rpc.codec import Packed, dumps, loads
 from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
     CALL_BYTES_MAX,
     MAGIC,
     VERSIONS,
-    Call,
     Cancel,
     Failure,
     Frame,
     Hello,
     Partial,
     Ping,
+    RequestFrame,
     Result,
 )
 from catalog.rpc.identity import ClusterIdentity
@@ -169,7 +169,7 @@ class Serving:
             return f"{self._per_host_max} connections from {host} (`connections_per_host_max`)"
         return ""
 
-    async def _greet(self, raw: trio.SocketStream) -> tuple[Channel, Stream, Hello]:
+    async def _greet(self, raw: trio.SocketStream) -> tuple[FrameStream, Stream, Hello]:
         magic = bytearray()
         while len(magic) < len(MAGIC):
             chunk = await raw.receive_some(len(MAGIC) - len(magic))
@@ -177,7 +177,7 @@ class Serving:
                 raise ProtocolError("it ended before its handshake")
             magic += chunk
         stream = await self._secured(raw)
-        channel = Channel(stream, frame_bytes_max=CALL_BYTES_MAX)
+        channel = FrameStream(stream, frame_bytes_max=CALL_BYTES_MAX)
         frames = await channel.receive()
         match frames:
             case [Hello() as hello] if magic == MAGIC:
@@ -215,7 +215,7 @@ class Serving:
                 raise ProtocolError("the caller uses TLS, this agent does not: set it up here")
             return raw
         if not by_tls:
-            channel = Channel(raw, frame_bytes_max=HELLO_BYTES_MAX)
+            channel = FrameStream(raw, frame_bytes_max=HELLO_BYTES_MAX)
             await channel.receive()  # closing with unread data would reset the connection
             channel.put(Failure(0, "bad-request", TLS_REQUIRED))
             await channel.flush()
@@ -235,7 +235,7 @@ def _answer_by_role(
 class Greeting:
     """Keeps a caller informed of this agent's cluster; the caller decides whether it may use it."""
 
-    def __init__(self, channel: Channel, hello: Hello, identity: ClusterIdentity) -> None:
+    def __init__(self, channel: FrameStream, hello: Hello, identity: ClusterIdentity) -> None:
         self._channel = channel
         self._hello = hello
         self._identity = identity
@@ -258,7 +258,7 @@ class Calls:
 
     def __init__(
         self,
-        channel: Channel,
+        channel: FrameStream,
         greeting: Greeting,
         decoder: Decoder,
         answer: Dispatch,
@@ -300,7 +300,7 @@ class Calls:
 
     async def _take(self, frame: Frame, scope: trio.CancelScope) -> None:
         match frame:
-            case Call():
+            case RequestFrame():
                 await self._answer(frame, scope)
             case Ping(number):
                 self._channel.put(Result(number, b""))
@@ -310,7 +310,7 @@ class Calls:
             case _:
                 raise ProtocolError(f"a caller does not send {type(frame).__name__} frames")
 
-    async def _answer(self, call: Call, scope: trio.CancelScope) -> None:
+    async def _answer(self, call: RequestFrame, scope: trio.CancelScope) -> None:
         if call.id in self._under_way:
             raise ProtocolError(f"two calls have the number {call.id}")
         try:
@@ -357,7 +357,7 @@ class Calls:
         self._waiting.add(number)
 
 
-def _failure(call: Call, error: Exception) -> Failure:
+def _failure(call: RequestFrame, error: Exception) -> Failure:
     try:
         return Failure(call.id, *fault_of(error))
     except LookupError:
@@ -372,7 +372,7 @@ class Decoder:
         self._kinds = {kind.__name__: kind for kind in kinds}
         self._decode_once = lru_cache(CACHED_REQUESTS_MAX)(self._decode)
 
-    def request_of(self, call: Call) -> Request[Any]:
+    def request_of(self, call: RequestFrame) -> Request[Any]:
         """Return the request of a call; raise `ProtocolError` if it is unknown or invalid."""
         decode = self._decode_once if len(call.body) <= CACHED_BYTES_MAX else self._decode
         return decode(call.method, call.body)

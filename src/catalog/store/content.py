@@ -24,7 +24,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import RowChange
 from catalog.store.topics import Group, Topic
 from catalog.store.watchers import Callback, Watchers
-from quorum.objects.schema_in_force import SchemaInForce, Schemas
+from quorum.objects.active_schema import ActiveSchema, Schemas
 from quorumkit.functions import is_deferred
 
 Row = TypeVar("Row")
@@ -56,10 +56,10 @@ class Store(ABC):
         self.supported = supported
         """The highest version of each replicated feature that this server supports."""
         self.versions: Mapping[str, int] = {}
-        """The version in force of each feature."""
+        """The active version of each feature."""
         self.schemas: Schemas = {}
         """The schemas of this release: of its commands, and of the snapshots of its tables."""
-        self.in_force: SchemaInForce | None = None
+        self.active: ActiveSchema | None = None
         """The schemas that the cluster has recorded; `None` before its first command."""
         self.applied = 0
         """The index of the entry that is being applied, or else of the last one."""
@@ -99,12 +99,12 @@ class Store(ABC):
             ) from None
 
     def version(self, feature: str) -> int:
-        """Return the version in force of a feature; 0 if not all servers have the feature yet."""
+        """Return the active version of a feature; 0 if not all servers have the feature yet."""
         return self.versions.get(feature, 0)
 
     def has_ttl(self, table: BaseTable[Any, Any]) -> bool:
-        """Return true if the rows of a table expire in the release that is in force."""
-        return self.in_force is not None and table.ttl_key in self.in_force.recorded
+        """Return true if the rows of a table expire in the release that is active."""
+        return self.active is not None and table.ttl_key in self.active.recorded
 
     def feature_of(self, declared: object) -> str:
         """Return the name of the feature of a table, or of a class of commands or queries."""
@@ -151,7 +151,7 @@ class Store(ABC):
 
     @abstractmethod
     def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
-        """Put a release in force; raise `MachineTooOld` if this server cannot keep to it."""
+        """Activate a release; raise `MachineTooOld` if this server cannot keep to it."""
 
     @abstractmethod
     def replace_all(self, restored: Contents, clock: int) -> None:
@@ -203,7 +203,7 @@ class BaseTable(Generic[Row, C]):
 
         After each command, `trigger(db, old, new)` is called for each change that the command made
         to the other table; `None` stands for an absent row. The trigger is part of the command: it
-        can change tables and raise `Refuse`. It only runs where this table's feature is in force.
+        can change tables and raise `Refuse`. It only runs where this table's feature is active.
         The triggers of several tables run in the order of the tables' names.
         """
         return lambda trigger: _added(self.change_triggers, other, trigger)

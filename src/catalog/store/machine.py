@@ -15,7 +15,7 @@ from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
-from quorum.objects.schema_in_force import SchemaInForce, release_of
+from quorum.objects.active_schema import ActiveSchema, release_of
 
 WINDOW_MAX: Final = 1024  # part of the replicated behaviour: it must not change
 """The number of commands that one agent or client may have under way; further ones wait."""
@@ -28,10 +28,10 @@ def machine_of(db: ReplicatedStore) -> StateMachine:
 
 
 def _encoded(
-    command: Command[Any], in_force: SchemaInForce | None, outcome: Applied
+    command: Command[Any], active: ActiveSchema | None, outcome: Applied
 ) -> bytes | WithoutResult:
     try:
-        return dumps(outcome, AppliedFormat(command, in_force))
+        return dumps(outcome, AppliedFormat(command, active))
     except Exception as error:  # noqa: BLE001 - the classes of a result are the user's code
         raise_if_local(error)
         why = str(error).partition("; nothing")[0]

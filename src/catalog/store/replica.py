@@ -37,8 +37,8 @@ from catalog.store.write import (
     outcome_of,
 )
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
+from quorum.calls.releases import defer_to_oldest_founder, may_activate_release
 from quorum.machine.session_requests import SECRET_IDS, open_request
-from quorum.trio.releases import defer_to_oldest_founder, may_put_in_force
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -55,13 +55,13 @@ GROUP_SECONDS_MAX: Final = 0.01
 """A write waits up to this time for the previous ones to commit, so that it can share a round."""
 
 
-class Replica:
+class StoreReplica:
     """One server's copy of the store."""
 
     def __init__(self, server: Server, store: ReplicatedStore, epoch: str) -> None:
         self.server = server
         self.store = store
-        self._raising = trio.Lock()
+        self._activation_lock = trio.Lock()
         self.epoch = epoch
         self._confirmed = -inf
         """The last time at which the replica was known to be current."""
@@ -145,7 +145,7 @@ class Replica:
             try:
                 entry = store.entry_of(command, payload)
             except TooNew:
-                await self.put_in_force()
+                await self.activate_release()
                 await self.barrier()  # a new leader may not have applied the latest release yet
                 entry = store.entry_of(command, payload)
         except TooNew as error:
@@ -163,26 +163,26 @@ class Replica:
             store.decoded.pop(entry, None)
         return Applied(data) if isinstance(data, int) else Packed(data, AppliedFormat(command))
 
-    async def put_in_force(self) -> None:
+    async def activate_release(self) -> None:
         """If this server leads, and all servers run its release, record that in the log."""
         store = self.store
-        async with self._raising:
+        async with self._activation_lock:
             if not self._is_due():
                 return
             await self.barrier()  # now the replica and the configuration are current
-            if store.in_force is None:
+            if store.active is None:
                 await defer_to_oldest_founder(self.server)
             if self._is_due():
                 # Founders of different releases begin at version 1, with the oldest schemas.
-                is_agreed = may_put_in_force(self.server, founding=True)
+                is_agreed = may_activate_release(self.server, founding=True)
                 versions = store.supported if is_agreed else store.versions
                 await self.server.propose(encode(RaiseVersions(versions, packed(store.schemas))))
                 log.info("the cluster now uses this release, with %s", describe(store.versions))
 
     def _is_due(self) -> bool:
-        if self.store.in_force is None:
+        if self.store.active is None:
             return self.server.is_leader
-        return not self.store.is_in_force and may_put_in_force(self.server, founding=False)
+        return not self.store.is_active and may_activate_release(self.server, founding=False)
 
     async def _prepare(self, consistency: Consistency, max_stale: float | None = None) -> float:
         """Wait until the replica is current enough for a read; return its maximum age."""

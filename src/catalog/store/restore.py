@@ -27,7 +27,7 @@ from catalog.store.command import Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Store
 from catalog.store.snapshot import Image, ItemReader, UnsupportedSnapshot, image_reader
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.schema_in_force import SchemaInForce
+from quorum.objects.active_schema import ActiveSchema
 
 log = logging.getLogger("catalog")
 
@@ -61,7 +61,7 @@ class PendingRestore(Content[bytes]):
         self._digest = sha256()
         self._reader: ItemReader[Image] | None = None
 
-    def begin(self, id: str, versions: Mapping[str, int], cluster: SchemaInForce | None) -> None:
+    def begin(self, id: str, versions: Mapping[str, int], cluster: ActiveSchema | None) -> None:
         """Expect the chunks of another snapshot, which must fit these versions and schemas."""
         self.drop()
         self.id, self._reader = id, image_reader(self.db, versions, self.table.name, cluster)
@@ -145,7 +145,7 @@ class AppendChunk(Command[None]):
         pending = db[PENDING_RESTORE]
         pending.record(self.id, None, None)
         if self.number == 0:
-            pending.begin(self.id, db.versions, db.in_force)
+            pending.begin(self.id, db.versions, db.active)
         if self.id != pending.id or self.number != len(pending.chunks):
             raise _refuse(f"chunk {self.number} of {self.id!r} does not follow")
         try:

@@ -20,9 +20,9 @@ from catalog.store.table import Table
 from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import COMPOUNDS, CommandFormat
+from quorum.objects.active_schema import ActiveSchema
 from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import is_model
-from quorum.objects.schema_in_force import SchemaInForce
 from quorumkit.caching import per_type
 from quorumkit.functions import is_deferred
 
@@ -58,7 +58,7 @@ class Declarations(Protocol):
         """The further requests that its parts answer."""
 
 
-class Schema:
+class FeatureSet:
     """Everything that a store knows; raises `ConfigError` if two declarations conflict."""
 
     def __init__(self, features: Sequence[Declarations]) -> None:
@@ -93,12 +93,12 @@ class Schema:
         )
 
     def decode(
-        self, payload: bytes, *, validate: bool = False, in_force: SchemaInForce | None = None
+        self, payload: bytes, *, validate: bool = False, active: ActiveSchema | None = None
     ) -> Command[Any]:
         """Return the command in a request, or in a log entry in these schemas; see `loads`."""
         kind = self._format
-        if in_force is not None and not in_force.is_own:
-            kind = CommandFormat(self.commands, in_force=in_force)
+        if active is not None and not active.is_own:
+            kind = CommandFormat(self.commands, active=active)
         command: Command[Any] = loads(payload, kind, validate=validate)
         return command
 

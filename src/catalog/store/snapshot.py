@@ -21,11 +21,11 @@ from catalog.rpc.codec import PLAIN, Format, columns_for, dumps, loads, unstruct
 from catalog.store.content import Content, Contents, Store
 from catalog.store.immutable import is_immutable
 from catalog.store.table import Table
-from catalog.store.versions import describe, higher, in_force_of
+from catalog.store.versions import active_of, describe, higher
 from quorum.errors import MachineTooOld
+from quorum.objects.active_schema import ActiveSchema, stored_key
 from quorum.objects.columns import column_of, plain_of
 from quorum.objects.pydantic_models import values_only
-from quorum.objects.schema_in_force import SchemaInForce, stored_key
 from quorum.objects.translation import Untranslatable
 from quorumkit.versions import check_header
 
@@ -111,7 +111,7 @@ def _keys_of(content: Content[Any]) -> tuple[str, str]:
 
 def snapshot_chunks(
     summary: Summary,
-    in_force: SchemaInForce | None,
+    active: ActiveSchema | None,
     contents: Iterable[Content[Any]],
     *,
     compared: bool = False,
@@ -129,7 +129,7 @@ def snapshot_chunks(
         return len(data).to_bytes(LENGTH_BYTES, "big") + data
 
     def stored(value: object, kind: Any, key: str) -> bytes:
-        recorded = in_force if in_force is not None and in_force.changes(key) else None
+        recorded = active if active is not None and active.changes(key) else None
         if compared:
             with values_only():
                 plain = None if value is None else unstructure(value, kind)
@@ -202,7 +202,7 @@ class ItemReader(Generic[T]):
 
 
 def image_reader(
-    db: Store, versions: Mapping[str, int], skipped: str = "", cluster: SchemaInForce | None = None
+    db: Store, versions: Mapping[str, int], skipped: str = "", cluster: ActiveSchema | None = None
 ) -> ItemReader[Image]:
     """Return a reader that fills new tables; it does not change the store.
 
@@ -217,7 +217,7 @@ def image_reader(
 
 
 def _read_image(
-    db: Store, versions: Mapping[str, int], skipped: str, cluster: SchemaInForce | None
+    db: Store, versions: Mapping[str, int], skipped: str, cluster: ActiveSchema | None
 ) -> Generator[None, bytes, Image]:
     """Receive the items one by one, and return the content after the last one."""
     summary = _value((yield), Summary)
@@ -250,11 +250,11 @@ def _read_image(
 
 
 def _reader(
-    db: Store, summary: Summary, cluster: SchemaInForce | None, *, is_backup: bool
+    db: Store, summary: Summary, cluster: ActiveSchema | None, *, is_backup: bool
 ) -> Callable[[bytes, Any, str], Any]:
     """Return a function that reads an item of a snapshot, by its type and the key of its schema."""
     try:
-        written = in_force_of(summary.schemas, cluster.recorded if cluster else db.schemas)
+        written = active_of(summary.schemas, cluster.recorded if cluster else db.schemas)
         if written is not None:
             written.check(is_backup=is_backup)
     except MachineTooOld as error:

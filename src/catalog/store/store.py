@@ -26,15 +26,15 @@ from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
 from catalog.store.query import Query
 from catalog.store.restore import PENDING_RESTORE
-from catalog.store.schema import Declarations, Schema, check_result
+from catalog.store.schema import Declarations, FeatureSet, check_result
 from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks, types_of
 from catalog.store.topics import WHOLE_STORE, Topic
 from catalog.store.transactions import Compound, parts_of
-from catalog.store.versions import describe, higher, in_force_of
+from catalog.store.versions import active_of, describe, higher
 from catalog.store.write import CommandFormat, TooNew
 from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.schema_in_force import UNTIL_ALL, SchemaInForce, release_of, result_key
+from quorum.objects.active_schema import UNTIL_ALL, ActiveSchema, release_of, result_key
 from quorum.objects.translation import Untranslatable
 
 if TYPE_CHECKING:
@@ -62,12 +62,12 @@ class ReplicatedStore(Store):
     """
 
     def __init__(self, features: Sequence[Declarations]) -> None:
-        self.schema = schema = Schema(features)
+        self.schema = schema = FeatureSet(features)
         super().__init__(schema.tables, schema.supported, schema.owners)
         self.decoded: dict[bytes, Command[Any]] = {}
         """The commands that this server proposes now, by payload; it has decoded them already."""
-        self.last_commands: list[tuple[Command[Any], SchemaInForce | None]] = []
-        """The commands of the last call of `apply`, each with the schemas that were in force."""
+        self.last_commands: list[tuple[Command[Any], ActiveSchema | None]] = []
+        """The commands of the last call of `apply`, each with the schemas that were active."""
         self._changed: dict[Topic, None] = {}
         self._set_contents({table: table.create(self, table) for table in self.tables.values()})
         results = {result_key(tag): kind.RESULT for tag, kind in schema.commands.items()}
@@ -124,7 +124,7 @@ class ReplicatedStore(Store):
             for index, (term, stamp, payload) in enumerate(rows, entries.first):
                 context = Context()  # a change of `decimal`'s precision must not outlast its entry
                 command = context.run(self._decode, payload, index)
-                self.last_commands.append((command, self.in_force))
+                self.last_commands.append((command, self.active))
                 self.commands = parts_of(command)
                 self.applied, self.term = index, term
                 self.clock = max(self.clock, stamp + self.clock_lead)
@@ -173,7 +173,7 @@ class ReplicatedStore(Store):
         if self.decoded and (command := self.decoded.pop(payload, None)) is not None:
             return command
         try:
-            return self.schema.decode(payload, in_force=self.in_force)
+            return self.schema.decode(payload, active=self.active)
         except ProtocolError as error:
             raise_if_local(error)
             raise MachineTooOld(_stopped(f"it cannot read log entry {index} ({error})")) from error
@@ -242,9 +242,9 @@ class ReplicatedStore(Store):
     # Releases.
 
     @property
-    def is_in_force(self) -> bool:
+    def is_active(self) -> bool:
         """True if the cluster uses the versions and the schemas of this release."""
-        if self.in_force is None or self.in_force.release != self._release:
+        if self.active is None or self.active.release != self._release:
             return False
         return not higher(self.supported, self.recorded_versions)
 
@@ -255,26 +255,26 @@ class ReplicatedStore(Store):
             TooNew: it uses something that the recorded schemas lack.
 
         """
-        if self.in_force is None:
+        if self.active is None:
             raise TooNew("the cluster has not recorded its release yet; nothing was written")
-        if self.in_force.is_own and all(map(is_ours, map(type, parts_of(command)))):
+        if self.active.is_own and all(map(is_ours, map(type, parts_of(command)))):
             return payload
-        return dumps(command, CommandFormat({}, self.in_force), bytes_max=COMMAND_BYTES_MAX)
+        return dumps(command, CommandFormat({}, self.active), bytes_max=COMMAND_BYTES_MAX)
 
     def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
         """See `Store.raise_versions`."""
         if missing := higher(versions, self.supported):
             why = f"from entry {self.applied} on the cluster uses {describe(missing)}"
             raise MachineTooOld(_stopped(why))
-        if self.in_force is not None:
+        if self.active is not None:
             self._changed[WHOLE_STORE] = None
-        if in_force := in_force_of(schemas, self.schemas):
-            in_force.check(self.in_force)
+        if active := active_of(schemas, self.schemas):
+            active.check(self.active)
             self._set_schemas(schemas)
         self._set_versions({**self.recorded_versions, **higher(versions, self.recorded_versions)})
 
     def _set_schemas(self, recorded: bytes) -> None:
-        self._recorded_schemas, self.in_force = recorded, in_force_of(recorded, self.schemas)
+        self._recorded_schemas, self.active = recorded, active_of(recorded, self.schemas)
 
     def _set_versions(self, recorded: Mapping[str, int]) -> None:
         self.recorded_versions = dict(sorted(recorded.items()))
@@ -298,17 +298,17 @@ class ReplicatedStore(Store):
 
         Only references are collected now; the values that they refer to never change.
         """
-        return snapshot_chunks(self._summary(), self.in_force, self._contents.values())
+        return snapshot_chunks(self._summary(), self.active, self._contents.values())
 
     def backup(self) -> Iterator[bytes]:
         """Return a `snapshot` without the chunks of a restore that is under way."""
         kept = (one for one in self._contents.values() if one.table is not PENDING_RESTORE)
-        return snapshot_chunks(self._summary(), self.in_force, kept)
+        return snapshot_chunks(self._summary(), self.active, kept)
 
     def state_digest(self) -> bytes | Iterator[bytes]:
         """Encode the state for a comparison; a large one in a thread, like a snapshot."""
         chunks = snapshot_chunks(
-            self._summary(), self.in_force, self._contents.values(), compared=True
+            self._summary(), self.active, self._contents.values(), compared=True
         )
         begun = bytearray()
         for chunk in chunks:

@@ -36,9 +36,9 @@ from catalog.store.content import (
 from catalog.store.immutable import check_immutable
 from catalog.store.topics import ALL, KEY, Group
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.active_schema import stored_key
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.records import field_hints
-from quorum.objects.schema_in_force import stored_key
 
 log = logging.getLogger("catalog")
 
@@ -214,11 +214,11 @@ class Rows(Content[Row]):
         Fields that only a newer release has keep their defaults, as on the older servers.
         """
         kind: Any = self.table.row
-        in_force, key = self.db.in_force, stored_key(self.table.name)
+        active, key = self.db.active, stored_key(self.table.name)
         row = arrived(row, kind, kind.__name__, compare=not is_ours(kind))
-        if in_force is None or in_force.is_own or key not in in_force:
+        if active is None or active.is_own or key not in active:
             return row
-        ((_, plain),) = in_force.project(key, [(0, unstructure(row))])
+        ((_, plain),) = active.project(key, [(0, unstructure(row))])
         return loads(dumps(plain, PLAIN), self.table.row)
 
     def _is_unchanged(self, old: Row, new: Row) -> bool:
@@ -249,16 +249,16 @@ class Rows(Content[Row]):
     def _groups_of(self, row: Row, *, is_new: bool = False) -> list[Group]:
         """Return the groups of the secondary indexes in which a row is.
 
-        Only an index that is in force may refuse a new row. One of a later release must not undo
+        Only an index that is active may refuse a new row. One of a later release must not undo
         the writes that the cluster has acknowledged without it.
         """
-        groups, table, in_force = [], self.table, self.db.in_force
+        groups, table, active = [], self.table, self.db.active
         for name, find_values in table.indexes.items():
             try:
                 groups += _groups_in(name, find_values(row))
             except Exception as error:
                 raise_if_local(error)
-                if is_new and (in_force is None or table.index_key(name) in in_force):
+                if is_new and (active is None or table.index_key(name) in active):
                     raise
                 text = "the index %r of table %r failed, so it does not find row %r"
                 log.exception(text, name, table.name, table.key_of(row))

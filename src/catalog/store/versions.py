@@ -1,7 +1,7 @@
-"""The entry that puts a release in force: the versions of its features, and its schemas.
+"""The entry that activates a release: the versions of its features, and its schemas.
 
-The rules are those of `quorum`: see `quorum.objects.schema_in_force` for what a release may write,
-and `quorum.trio.releases` for when it comes into force. Only the numbers differ, since each feature
+The rules are those of `quorum`: see `quorum.objects.active_schema` for what a release may write,
+and `quorum.calls.releases` for when it becomes active. Only the numbers differ, since each feature
 has a version of its own:
 
 * Changed behaviour of an existing command or trigger must depend on `db.version(feature)`.
@@ -21,8 +21,8 @@ from attrs import field, frozen
 from catalog.rpc.codec import MESSAGE_BYTES_MAX
 from catalog.store.command import Command
 from catalog.store.content import Store
+from quorum.objects.active_schema import ActiveSchema, Schemas, encode_schemas
 from quorum.objects.schema import Schema
-from quorum.objects.schema_in_force import SchemaInForce, Schemas, encode_schemas
 
 PARSED_MAX: Final = 8
 """The recorded schemas that are kept in their parsed form. Each snapshot repeats them."""
@@ -30,7 +30,7 @@ PARSED_MAX: Final = 8
 
 @frozen
 class RaiseVersions(Command[None]):
-    """Put these versions of features in force, unless higher ones are, and record these schemas."""
+    """Activate these versions of features, unless higher ones are, and record these schemas."""
 
     internal: ClassVar[bool] = True
 
@@ -48,14 +48,14 @@ def packed(schemas: Schemas) -> bytes:
     return zlib.compress(encode_schemas(schemas))
 
 
-def in_force_of(data: bytes, own: Schemas) -> SchemaInForce | None:
+def active_of(data: bytes, own: Schemas) -> ActiveSchema | None:
     """Return the translations between `packed` schemas and ours; `None` if there are none."""
     return _parsed(data, tuple(own.items())) if data else None
 
 
 @lru_cache(PARSED_MAX)
-def _parsed(data: bytes, own: tuple[tuple[str, Schema], ...]) -> SchemaInForce:
-    return SchemaInForce(zlib.decompressobj().decompress(data, MESSAGE_BYTES_MAX), dict(own))
+def _parsed(data: bytes, own: tuple[tuple[str, Schema], ...]) -> ActiveSchema:
+    return ActiveSchema(zlib.decompressobj().decompress(data, MESSAGE_BYTES_MAX), dict(own))
 
 
 def higher(versions: Mapping[str, int], than: Mapping[str, int]) -> dict[str, int]:

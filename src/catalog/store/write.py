@@ -33,7 +33,7 @@ from catalog.store.command import Command, tag_of
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
 from quorum.machine.session_requests import HEADER_BYTES, open_request, parse
 from quorum.machine.session_requests import Request as SessionRequest
-from quorum.objects.schema_in_force import UNTIL_ALL, SchemaInForce, result_key
+from quorum.objects.active_schema import UNTIL_ALL, ActiveSchema, result_key
 from quorum.objects.translation import Untranslatable
 
 COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
@@ -48,16 +48,16 @@ class CommandFormat(Format):
 
     Args:
         kinds: the commands that can be decoded, by tag. Encoding needs none.
-        in_force: the schemas in which the log is written; `None` for a request.
+        active: the schemas in which the log is written; `None` for a request.
 
     """
 
     name = "command"
 
     def __init__(
-        self, kinds: Mapping[str, type[Command[Any]]], in_force: SchemaInForce | None = None
+        self, kinds: Mapping[str, type[Command[Any]]], active: ActiveSchema | None = None
     ) -> None:
-        self._kinds, self._in_force = kinds, in_force
+        self._kinds, self._active = kinds, active
 
     def unstructure(self, command: Command[Any]) -> Any:
         """See `Format.unstructure`."""
@@ -83,8 +83,8 @@ class CommandFormat(Format):
 
     def _tagged(self, command: Command[Any]) -> Any:
         """Return a command's fields, with its tag as "type", or as "@type" if that is taken."""
-        in_force = self._in_force
-        plain = unstructure_request(command) if in_force is None else _recorded(command, in_force)
+        active = self._active
+        plain = unstructure_request(command) if active is None else _recorded(command, active)
         plain["@type" if "type" in plain else "type"] = tag_of(type(command))
         return plain
 
@@ -92,19 +92,19 @@ class CommandFormat(Format):
         kind = self._kinds.get(tag)
         if kind is None:
             raise TooNew(f"none of this server's features lists the command {tag[:80]!r}")
-        if self._in_force is not None:
-            plain = self._in_force.read(tag, plain)
+        if self._active is not None:
+            plain = self._active.read(tag, plain)
         command: Command[Any] = structure(plain, kind, validate=validate)
         return command
 
 
-def _recorded(command: Command[Any], in_force: SchemaInForce) -> Any:
+def _recorded(command: Command[Any], active: ActiveSchema) -> Any:
     """Return the fields of a command in the recorded schema, or raise `TooNew`."""
     name, tag = type(command).__name__, tag_of(type(command))
-    if tag not in in_force:
+    if tag not in active:
         raise TooNew(f"{name} is new in this release; {UNTIL_ALL}")
     try:
-        return in_force.write(tag, unstructure(command))
+        return active.write(tag, unstructure(command))
     except Untranslatable as error:
         raise TooNew(f"{error} for {name} is new in this release; {UNTIL_ALL}") from None
 
@@ -156,14 +156,14 @@ class AppliedFormat(Format):
     name = "result"
     command: Command[Any] | None
     """`None` at an agent that only forwards the command."""
-    in_force: SchemaInForce | None = None
+    active: ActiveSchema | None = None
     """The schemas in which sessions keep the result, so that all releases keep the same bytes."""
 
     def unstructure(self, applied: Applied) -> Any:
         """See `Format.unstructure`."""
         if isinstance(applied, Opened):
             return {"session": applied.session}
-        return _plain_outcome(applied, self.command, self.in_force)
+        return _plain_outcome(applied, self.command, self.active)
 
     def structure(self, plain: Any, *, validate: bool) -> Applied:  # noqa: ARG002 - an answer
         """See `Format.structure`."""
@@ -173,16 +173,16 @@ class AppliedFormat(Format):
 
 
 def _plain_outcome(
-    applied: Applied, command: Command[Any] | None, in_force: SchemaInForce | None
+    applied: Applied, command: Command[Any] | None, active: ActiveSchema | None
 ) -> Any:
     value, parts = applied.value, []
     if value is not None:
         value = unstructure(value, Any if command is None else command.RESULT)
-        if in_force is not None and not in_force.is_own:
+        if active is not None and not active.is_own:
             with suppress(Untranslatable):  # only this release has computed it
-                value = in_force.write(result_key(tag_of(type(command))), value)
+                value = active.write(result_key(tag_of(type(command))), value)
     if applied.parts:
-        parts = list(map(_plain_outcome, applied.parts, _parts_if_known(command), repeat(in_force)))
+        parts = list(map(_plain_outcome, applied.parts, _parts_if_known(command), repeat(active)))
     return [applied.index, applied.refusal, applied.detail, parts, value]
 
 

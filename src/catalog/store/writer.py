@@ -1,6 +1,6 @@
 """The sender's end of commands: each is repeated until it has a result, and is applied once.
 
-This is a session of `quorum` (see `quorum.trio.session`), whose requests travel as `Write`. The
+This is a session of `quorum` (see `quorum.calls.session`), whose requests travel as `Write`. The
 process in which a command begins has the session, and the agents on the way only pass it on.
 
 The routes hold a request during an election. So if one fails and nothing is in doubt, the caller
@@ -23,9 +23,9 @@ from catalog.rpc.outcome import Applied, Refusal, Refused
 from catalog.rpc.request import Handler
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.write import OPEN_SESSION, Opened, Write, outcome_of
+from quorum.calls.retry import FinalError, indeterminate
+from quorum.calls.session import LazySession
 from quorum.errors import SessionExpired
-from quorum.trio.retry import FinalError, indeterminate
-from quorum.trio.session import LazySession
 
 HOLDS_MAX: Final = 3
 """A command that is in doubt is repeated for this many times `AgentConfig.hold`."""

@@ -23,7 +23,7 @@ from trio.testing import (
 import quorum
 import quorum.net
 import rumor
-from catalog.rpc.channel import FAULTS, Channel
+from catalog.rpc.channel import FAULTS, FrameStream
 from catalog.rpc.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSIONS, Hello
@@ -144,7 +144,7 @@ class _Connections(SocketConnections):
         near, far = network.connect(source, target)
         network.listening[address].send_nowait(far)
         return Connection(
-            Channel(near, frame_bytes_max=ANSWER_BYTES_MAX), where, self.identity, theirs
+            FrameStream(near, frame_bytes_max=ANSWER_BYTES_MAX), where, self.identity, theirs
         )
 
 
@@ -190,7 +190,7 @@ class Transports:
             del self._network.listening[self._address]
 
     async def _serve(self, answer: Dispatch, decoder: Decoder, stream: trio.abc.Stream) -> None:
-        channel = Channel(stream, frame_bytes_max=CALL_BYTES_MAX)
+        channel = FrameStream(stream, frame_bytes_max=CALL_BYTES_MAX)
         greeting = Greeting(channel, Hello(VERSIONS, "", self._name), self.connections.identity)
         limit = trio.CapacityLimiter(WAITING_TOTAL_MAX)
         try:

@@ -16,7 +16,7 @@ from catalog.rpc.converters import is_ours
 from catalog.rpc.errors import fault_of
 from catalog.rpc.request import PUSHES_MAX, answers
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.store.table import Table
 from catalog.store.topics import Topic
 from catalog.watch.feed import Delta, Feed
@@ -71,7 +71,7 @@ class Subscriber:
 class Subscriptions:
     """Answers the requests of subscribers from this server's replica."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: StoreReplica) -> None:
         self._replica = replica
         self._clients: dict[str, Subscriber] = {}
         """Clients by ID, least recently used first."""

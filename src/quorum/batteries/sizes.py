@@ -26,7 +26,7 @@ from quorum.objects.object_graph import SCALARS, field_names
 from quorum.objects.pydantic_models import is_model
 from quorum.objects.records import field_defaults
 from quorum.objects.running import RUNNING
-from quorum.trio.replica import RESULT_BYTES_MAX
+from quorum.replica.replica import RESULT_BYTES_MAX
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""
@@ -49,7 +49,7 @@ def size_of(value: Any) -> int:
 def size_in_result(item: Any) -> int:
     """Return at least the bytes of an item in the list that the running command returns.
 
-    Defaults count here. The result has the schema in force, so two releases agree on it.
+    Defaults count here. The result has the active schema, so two releases agree on it.
     """
     if type(item) in SCALARS:
         return size_of(item)

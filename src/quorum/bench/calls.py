@@ -14,7 +14,7 @@ from typing import Any, Final, get_type_hints
 
 from quorum.bench.cluster import Failed
 from quorum.objects.commands import marked
-from quorum.trio.remote.methods import check_query
+from quorum.remote.methods import check_query
 
 EXAMPLE: Final = "\"put(f'key-{n % 1000}', 5)\""
 MADE_UP: Final = {
@@ -27,7 +27,7 @@ MADE_UP: Final = {
 """The arguments for each annotation, if the user names no calls."""
 
 
-class Call:
+class CallTemplate:
     """A command or a query of an object, and the expressions that make its arguments.
 
     These may use the names in the module of the object's class, and `n`, which counts the calls

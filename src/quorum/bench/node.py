@@ -1,7 +1,7 @@
 """The node program for a replicated class: a server, or a client, whose callers are asyncio tasks.
 
-Its order `load` has the field `call`, whose text is that of a `Call`. The order `call` makes such a
-call once, and `snapshot` takes a snapshot. Each is answered by an event of its name.
+Its order `load` has the field `call`, whose text is that of a `CallTemplate`. The order `call`
+makes such a call once, and `snapshot` takes a snapshot. Each is answered by an event of its name.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from functools import cache
 from typing import Any
 
 from quorum import aio
-from quorum.bench.calls import Call
+from quorum.bench.calls import CallTemplate
 from quorum.bench.load import node_parser, node_settings, orders, run_load, say
 from quorum.errors import CommandFailed
 from quorum.loading import load_object
@@ -28,7 +28,9 @@ async def serve(options: Namespace) -> None:
     else:
         opening = aio.serve(state, **node_settings(options))
     async with opening as replica:
-        requests = cache(lambda text: Call(text, state).requests(replica))  # `n` keeps counting
+        requests = cache(
+            lambda text: CallTemplate(text, state).requests(replica)
+        )  # `n` keeps counting
         async for order in orders():
             try:
                 match order["cmd"]:

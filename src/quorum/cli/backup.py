@@ -22,8 +22,8 @@ from quorum.backup import restore
 from quorum.core.messages import Members
 from quorum.errors import QuorumError
 from quorum.net.tls import Tls
+from quorum.remote.client import TIMEOUT, connect
 from quorum.storage.journal_storage import JournalStorage
-from quorum.trio.remote.client import TIMEOUT, connect
 from quorumkit.addresses import parse_address
 
 

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import trio
 
-from quorum.bench.calls import EXAMPLE, Call, made_up_calls
+from quorum.bench.calls import EXAMPLE, CallTemplate, made_up_calls
 from quorum.bench.cluster import START_SECONDS, Cluster, Failed, OrderFailed, Program, open_cluster
 from quorum.bench.show import (
     Bars,
@@ -66,7 +66,7 @@ def run(options: Namespace) -> int:
     try:
         state = load_object(options.state)
         with_sessions(state)  # it refuses a class that no server would run
-        calls = [Call(text, state) for text in options.calls or _made_up(state)]
+        calls = [CallTemplate(text, state) for text in options.calls or _made_up(state)]
         rows = trio.run(_measure_until_signal, calls, options)
     except (Failed, QuorumError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
@@ -97,7 +97,7 @@ def _made_up(state: object) -> list[str]:
 
 
 async def _measure_until_signal(
-    calls: list[Call], options: Namespace
+    calls: list[CallTemplate], options: Namespace
 ) -> list[dict[str, Any]] | None:
     """Return the rows of the table, or None after a signal."""
     steps = len(calls) * len(options.callers)
@@ -128,7 +128,7 @@ async def _measure_until_signal(
 
 
 async def _measure(
-    cluster: Cluster, calls: list[Call], options: Namespace, progress: Progress
+    cluster: Cluster, calls: list[CallTemplate], options: Namespace, progress: Progress
 ) -> list[dict[str, Any]]:
     """Print and return a row for each call and number of callers."""
     node = await cluster.node_at(options.at)

@@ -62,7 +62,7 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
     outline = recovery.replay.outline
     if outline.mark.index > 0 and not is_intact.get(name := snapshot_name(outline.mark)):
         problem = "not intact" if name in names else "missing"
-        yield f"damaged: {name}, which is in force, is {problem}"
+        yield f"damaged: {name}, which is active, is {problem}"
         return
     yield f"server {owner.node!r} of cluster {owner.cluster!r}: {_outline(outline)}"
     if recovery.dropped:
@@ -108,7 +108,7 @@ def _describe_record(record: Record, opening: Opening | None) -> tuple[str, Open
 
 def _order(order: Persist | Trim) -> str:
     if isinstance(order, Trim):
-        return f"trim to {order.first}, snapshot {order.mark.index} in force"
+        return f"trim to {order.first}, active snapshot {order.mark.index}"
     if order.reset is not None:
         return f"reset to snapshot {order.reset.index} of term {order.reset.term}"
     if order.entries:
@@ -123,7 +123,7 @@ def _outline(outline: Outline) -> str:
     voters = ", ".join(outline.mark.members.voters)
     return (
         f"term {outline.term}, vote {outline.vote or 'none'}, {log}, "
-        f"snapshot {outline.mark.index} in force, whose voters were {voters}"
+        f"active snapshot {outline.mark.index}, whose voters were {voters}"
     )
 
 

@@ -15,7 +15,7 @@ import trio
 
 from quorum.errors import QuorumError
 from quorum.net.tls import Tls
-from quorum.trio.remote.client import TIMEOUT, Status, connect
+from quorum.remote.client import TIMEOUT, Status, connect
 
 _ACTIONS = {
     "list": ("", "show the members and the leader"),

@@ -93,7 +93,7 @@ def describe(plan: Plan) -> Iterator[str]:
         f"server {plan.layout.node!r} of cluster {plan.layout.cluster!r}: term {found.term}, "
         f"last entry {last} of term {log.last_term}, snapshot at {found.mark.index}"
     )
-    yield f"configuration in force, of entry {log.members_index}: {_names(log.members)}"
+    yield f"active configuration, of entry {log.members_index}: {_names(log.members)}"
     yield f"new configuration, at entry {last + 1} of term {plan.order.term}: {_names(members)}"
     yield f"new cluster ID: {members.cluster_id}"
     yield ""

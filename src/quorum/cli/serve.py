@@ -31,8 +31,8 @@ import trio
 from quorum.cli.monitoring import Monitoring
 from quorum.errors import MachineFailed, QuorumError
 from quorum.loading import load_object
+from quorum.replica.serve import serve
 from quorum.settings import PREFIX
-from quorum.trio.serve import serve
 from quorumkit.addresses import parse_address
 from quorumkit.listeners import open_tcp_listeners
 from quorumkit.nursery import background_tasks

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from quorum.cli.backup import run
 from quorum.net.tls import Tls
-from quorum.trio.remote.client import TIMEOUT, connect
+from quorum.remote.client import TIMEOUT, connect
 
 __all__ = ["add_arguments", "run"]
 

@@ -13,9 +13,9 @@ from quorum.core.effects import Send as Send
 from quorum.core.effects import SendSnapshot as SendSnapshot
 from quorum.core.effects import Snapshot as Snapshot
 from quorum.core.effects import Trim as Trim
-from quorum.core.events import Applied as Applied
 from quorum.core.events import Compacted as Compacted
 from quorum.core.events import Digested as Digested
+from quorum.core.events import EntriesApplied as EntriesApplied
 from quorum.core.events import Event as Event
 from quorum.core.events import MembersProposed as MembersProposed
 from quorum.core.events import NotCompacted as NotCompacted

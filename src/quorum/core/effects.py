@@ -108,14 +108,14 @@ class Persist:
 @final
 @define(unsafe_hash=True)
 class Apply:
-    """Apply these committed and durable entries, then report `Applied(entries.last)`."""
+    """Apply these committed and durable entries, then report `EntriesApplied(entries.last)`."""
 
     entries: Entries
 
 
 @frozen
 class Restore:
-    """Restore the state machine from this snapshot, then report `Applied(mark.index)`."""
+    """Restore the state machine from this snapshot, then report `EntriesApplied(mark.index)`."""
 
     mark: SnapshotMark
 

@@ -118,7 +118,7 @@ class MembersProposed:
     """A request to change the cluster's configuration to these members (§6).
 
     `outgoing` is ignored: the core derives the joint configuration. With `expected`, the change is
-    refused unless the configuration in force has this log index (compare and set). Answered by
+    refused unless the active configuration has this log index (compare and set). Answered by
     `Admit` with the index of the joint entry, or by `Refuse`.
     """
 
@@ -164,7 +164,7 @@ class Persisted:
 
 @final
 @define(unsafe_hash=True)
-class Applied:
+class EntriesApplied:
     """The state machine has applied everything up to and including this index."""
 
     index: Index
@@ -226,7 +226,7 @@ Event: TypeAlias = (
     | SearchEnded
     | PartReceived
     | Persisted
-    | Applied
+    | EntriesApplied
     | Proposed
     | ReadRequested
     | MembersProposed

@@ -31,7 +31,7 @@ class Log:
     """The term of the entry at `first - 1`."""
     last_index: Index
     members: Members = field(init=False)
-    """The configuration in force: the newest in the log, "whether committed or not" (§6)."""
+    """The active configuration: the newest in the log, "whether committed or not" (§6)."""
     _terms: list[Term] = field(repr=False)
     _stamps: list[int] = field(repr=False)
     _kinds: bytearray = field(repr=False)

@@ -191,7 +191,7 @@ class Members:
 
     The leader fills in `cluster_id` and `server_ids` (see `extensions.identity`). Leave them out
     when you ask for a change of members. They do not count when configurations are compared, so you
-    can compare the one in force with the one that you asked for.
+    can compare the active one with the one that you asked for.
 
     A name that is empty, or appears twice in one list, raises `ValueError`.
     """

@@ -30,9 +30,9 @@ from quorum.core import election, forwarding, membership, reads, replication, sn
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
 from quorum.core.events import (
-    Applied,
     Compacted,
     Digested,
+    EntriesApplied,
     Event,
     MembersProposed,
     NotCompacted,
@@ -231,7 +231,7 @@ class Raft:
         elif type(event) is Persisted:
             state.gate.persisted_up_to(event.ticket)
             election.own_vote_durable(state)
-        elif type(event) is Applied:
+        elif type(event) is EntriesApplied:
             if event.index > state.applying:
                 raise self._not_given(event)
             if event.index > state.applied:
@@ -246,7 +246,9 @@ class Raft:
 
     def _handle_rare(self, event: Event) -> None:
         state = self._state
-        assert not isinstance(event, Received | ReadRequested | Persisted | Applied | Proposed)
+        assert not isinstance(
+            event, Received | ReadRequested | Persisted | EntriesApplied | Proposed
+        )
         match event:
             case MembersProposed():
                 membership.on_members_proposed(state, event)
@@ -278,7 +280,7 @@ class Raft:
             case _ as never:
                 refuse_foreign(never, "an event of quorum.core")
 
-    def _not_given(self, event: Applied | Compacted) -> ValueError:
+    def _not_given(self, event: EntriesApplied | Compacted) -> ValueError:
         return ValueError(
             f"{event} is ahead of the entries that the state machine was given, which end at "
             f"{self._state.applying}. {HALF_DONE}"

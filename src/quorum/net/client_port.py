@@ -3,7 +3,7 @@
     client:  PREFIX · MAGIC, then TLS if it is configured, then frames in both directions
 
 Clients use the port of the servers, and the first byte tells them apart. They have their own limit,
-so they cannot crowd out servers. `quorum.trio.remote` defines the frames.
+so they cannot crowd out servers. `quorum.remote` defines the frames.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ annotations say. Arguments are encoded and decoded once before they are proposed
 gets an error if that changes them. Results are checked in the same way, where they are made.
 
 Logs outlive releases, so names must be stable. Whatever a release adds is refused until all servers
-run that release; see `quorum.objects.schema_in_force`.
+run that release; see `quorum.objects.active_schema`.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ import cbor2
 from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.active_schema import UNTIL_ALL
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
-from quorum.objects.schema_in_force import UNTIL_ALL
 from quorum.objects.shared_objects import share, shared_places
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
@@ -88,7 +88,7 @@ class NotUpgraded(ValueError):
     """A call needs a higher version than the cluster uses, as far as this server knows."""
 
 
-class Command:
+class CommandMethod:
     """The metadata and serializers of a method that is marked with `@command`."""
 
     def __init__(
@@ -99,9 +99,9 @@ class Command:
         """The lowest state machine version that fully supports this command."""
         self._held: Mapping[Any, Any] = {}
 
-    def of(self, held: Mapping[Any, Any]) -> Command:
+    def of(self, held: Mapping[Any, Any]) -> CommandMethod:
         """Return this command with the type variables of its generic class bound."""
-        command = Command(self.method, self.name, self.since, self.added, self.version)
+        command = CommandMethod(self.method, self.name, self.since, self.added, self.version)
         command._held = held
         return command
 
@@ -424,21 +424,21 @@ def command(
                     f"{method.__qualname__} needs an argument `{argument}` with a default: "
                     "commands that were logged before the argument was added use that default"
                 )
-        marked = Command(method, name or method.__name__, since, added or {}, changed)
+        marked = CommandMethod(method, name or method.__name__, since, added or {}, changed)
         method.__dict__[_MARK] = marked
         return method
 
     return mark if method is None else mark(method)
 
 
-def marked(method: object) -> Command | None:
-    """Return the `Command` of a method, or None if it is not marked."""
+def marked(method: object) -> CommandMethod | None:
+    """Return the `CommandMethod` of a method, or None if it is not marked."""
     known = getattr(method, _MARK, None)
-    return known if isinstance(known, Command) else None
+    return known if isinstance(known, CommandMethod) else None
 
 
-def command_of(method: Callable[..., Any]) -> Command:
-    """Return the `Command` of a method; raise TypeError if it is not marked."""
+def command_of(method: Callable[..., Any]) -> CommandMethod:
+    """Return the `CommandMethod` of a method; raise TypeError if it is not marked."""
     known = marked(method)
     if known is None:
         name = getattr(method, "__qualname__", repr(method))

@@ -14,6 +14,7 @@ import cbor2
 
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.active_schema import STATE, ActiveSchema, Schemas, encode_schemas
 from quorum.objects.columns import Column, Columns, column_of, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.interruptible import Interruptible, dumps
@@ -21,7 +22,6 @@ from quorum.objects.object_graph import DEPTH_MAX, differ, difference, field_nam
 from quorum.objects.pydantic_models import is_model, model_types, values_only
 from quorum.objects.records import filled
 from quorum.objects.schema import Schema
-from quorum.objects.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
 from quorum.objects.translation import Untranslatable
 
@@ -31,7 +31,7 @@ _CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
 _STATE_KEY: Final = "state"
 
 _SCHEMA_KEY: Final = "schema"
-"""The key of the schema in force."""
+"""The key of the active schema."""
 
 _WRITER_KEY: Final = "writer"
 """The key of the writer's own schema, which stands in while the cluster has recorded none."""
@@ -61,8 +61,8 @@ class ObjectSnapshots:
                 f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
             ) from None
 
-    def translated(self, state: object, schema: SchemaInForce | None, *, strict: bool) -> Column:
-        """Return the object as a single row, in the schema in force.
+    def translated(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> Column:
+        """Return the object as a single row, in the active schema.
 
         If the state does not fit that schema, `strict` raises `Untranslatable`. Otherwise it is
         written in full, which only this release can read.
@@ -75,14 +75,14 @@ class ObjectSnapshots:
                 raise
         return column_of(plain)
 
-    def encode_shared(self, state: object, schema: SchemaInForce | None) -> bytes:
-        """Return only the fields that the schema in force has, whatever values the others have."""
+    def encode_shared(self, state: object, schema: ActiveSchema | None) -> bytes:
+        """Return only the fields that the active schema has, whatever values the others have."""
         with values_only():
             plain = self._form.plain(state)
         return dumps(plain if schema is None else schema.project(STATE, plain))
 
-    def read(self, chunks: Iterator[bytes]) -> tuple[Any, SchemaInForce | None]:
-        """Return the object in a snapshot and the schema in force, or raise `MachineTooOld`."""
+    def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None]:
+        """Return the object in a snapshot and the active schema, or raise `MachineTooOld`."""
         data = b"".join(chunks)
         try:
             return self._decode(data)
@@ -97,7 +97,7 @@ class ObjectSnapshots:
             ) from error
 
     def _encode(
-        self, column: Column, schema: SchemaInForce | None, shared: list[list[Place]]
+        self, column: Column, schema: ActiveSchema | None, shared: list[list[Place]]
     ) -> bytes:
         if schema is None:
             head = {_WRITER_KEY: encode_schemas({STATE: self.schemas[STATE]})}
@@ -105,14 +105,14 @@ class ObjectSnapshots:
             head = {_SCHEMA_KEY: schema.data}
         return dumps({**head, _STATE_KEY: column}) + (dumps(shared) if shared else b"")
 
-    def _decode(self, data: bytes) -> tuple[Any, SchemaInForce | None]:
+    def _decode(self, data: bytes) -> tuple[Any, ActiveSchema | None]:
         with Interruptible(data) as source:
             found, schema = cbor2.load(source, max_depth=_CBOR_DEPTH_MAX), None
             if _SCHEMA_KEY in found:
-                written = schema = SchemaInForce(found[_SCHEMA_KEY], self.schemas)
+                written = schema = ActiveSchema(found[_SCHEMA_KEY], self.schemas)
                 schema.check()
             else:
-                written = SchemaInForce(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
+                written = ActiveSchema(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
             if written.changes(STATE):
                 state = self._form.typed(written.read(STATE, plain_of(found[_STATE_KEY])))
             else:
@@ -121,7 +121,7 @@ class ObjectSnapshots:
                 share(state, cbor2.load(source))
         return state, schema
 
-    def take(self, state: object, schema: SchemaInForce | None, *, strict: bool = False) -> bytes:
+    def take(self, state: object, schema: ActiveSchema | None, *, strict: bool = False) -> bytes:
         """Return a snapshot that restores exactly this object, or raise `ValueError`."""
         shared = shared_places(state) if may_have_shared(state) else []
         if schema is None or not schema.changes(STATE):

@@ -18,7 +18,7 @@ number takes a `Moment`.
 commands of its own is a part of the machine: in the log they are called `field.command`.
 
 **Releases.** Everything is written in the schema that the cluster has recorded (see
-`quorum.objects.schema_in_force`). A new version calls the methods marked with `@migration`.
+`quorum.objects.active_schema`). A new version calls the methods marked with `@migration`.
 
 **An unknown command, argument or field** stops the server, because skipping it would make this
 replica diverge.
@@ -42,10 +42,18 @@ from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
+from quorum.objects.active_schema import (
+    STATE,
+    UNTIL_ALL,
+    ActiveSchema,
+    encode_schemas,
+    release_of,
+    result_key,
+)
 from quorum.objects.batch_format import split_calls
 from quorum.objects.commands import (
     ARGUMENT_DEPTH_MAX,
-    Command,
+    CommandMethod,
     Moment,
     NotUpgraded,
     Path,
@@ -57,14 +65,6 @@ from quorum.objects.migrations import migrations_of, source_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
 from quorum.objects.running import Running, context_of
-from quorum.objects.schema_in_force import (
-    STATE,
-    UNTIL_ALL,
-    SchemaInForce,
-    encode_schemas,
-    release_of,
-    result_key,
-)
 from quorum.objects.translation import Untranslatable
 from quorum.objects.tuples import dumps_with_tuples
 
@@ -98,11 +98,11 @@ class Replicated(StateMachine, Generic[S]):
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self.state_type = _generic_class(state)
         """The object's class with its type arguments, which a restored object does not know."""
-        self.in_force = 1
+        self.active = 1
         """The cluster's version at the last applied entry."""
-        self.schema: SchemaInForce | None = None
+        self.schema: ActiveSchema | None = None
         """The schema that the cluster has recorded; None before the version's first command."""
-        self._former: SchemaInForce | None = None
+        self._former: ActiveSchema | None = None
         self.in_thread = getattr(type(state), "in_thread", False) is True
         self.call_bytes_max = call_bytes_max
         self._commands = _commands(state, (), self.state_type)
@@ -129,13 +129,13 @@ class Replicated(StateMachine, Generic[S]):
         )
 
     def encode_call(
-        self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, path: Path, command: CommandMethod, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bytes:
         """Encode a call that every server can apply, or raise `NotUpgraded`.
 
         While `schema` is None, that is true only if this machine is up to date.
         """
-        name, plain = command.name_at(path), command.plain_arguments(self.in_force, args, kwargs)
+        name, plain = command.name_at(path), command.plain_arguments(self.active, args, kwargs)
         schema = self.schema  # the machine's thread may change it
         if schema is None:
             first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
@@ -161,7 +161,7 @@ class Replicated(StateMachine, Generic[S]):
     def attach(self, replica: Any, start: Callable[..., None]) -> None:
         """Learn of the `Replica` that serves this machine. `start` runs a task beside it."""
 
-    def find(self, path: Path, method: Callable[..., Any]) -> Command:
+    def find(self, path: Path, method: Callable[..., Any]) -> CommandMethod:
         """Return the command for `method` of the object at this field path.
 
         If the object's class overrides the method, return the override.
@@ -180,7 +180,7 @@ class Replicated(StateMachine, Generic[S]):
             )
         return found
 
-    def find_by_name(self, name: str) -> tuple[Path, Command]:
+    def find_by_name(self, name: str) -> tuple[Path, CommandMethod]:
         """Return the path and the command for a name in the log, or raise TypeError."""
         if name not in self._commands:
             kind = type(self.state).__name__
@@ -203,24 +203,24 @@ class Replicated(StateMachine, Generic[S]):
         return any(command.moment is not None for _, command in self._commands.values())
 
     @property
-    def is_in_force(self) -> bool:
+    def is_active(self) -> bool:
         """True if the cluster uses the version and the schemas of this release."""
         schema = self.schema
         is_recorded = schema is not None and schema.release == self._schemas_digest
-        return is_recorded and self.in_force == self.version
+        return is_recorded and self.active == self.version
 
     @property
     def is_new(self) -> bool:
         """True if the cluster has applied no command, as far as this replica knows."""
-        return self.schema is None and self.in_force == 1
+        return self.schema is None and self.active == 1
 
     # The state machine.
 
     def upgrade(self, version: int) -> None:
         """Switch to a version. The next command records the schema of the new version."""
-        if version != self.in_force:
+        if version != self.active:
             self._former = self.schema or self._former
-            self.in_force, self.schema = version, None
+            self.active, self.schema = version, None
 
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
@@ -228,14 +228,14 @@ class Replicated(StateMachine, Generic[S]):
 
     def rehearsal(self, version: int) -> Callable[[], None] | None:
         """See `StateMachine.rehearsal`."""
-        if any(self.in_force < due <= version for due, _, _ in self.migrations):
+        if any(self.active < due <= version for due, _, _ in self.migrations):
             return partial(self._rehearse, version)
         return None
 
     def _rehearse(self, version: int) -> None:
         """Migrate a copy of the object, and verify that a snapshot can hold the result."""
         state = deepcopy(self.state)
-        for each in range(self.in_force + 1, version + 1):
+        for each in range(self.active + 1, version + 1):
             self._migrate(state, each)
         self._snapshots.take(state, None)
 
@@ -252,7 +252,7 @@ class Replicated(StateMachine, Generic[S]):
         """
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
-                Context().run(method, Moment(index, stamp / 1000, self.in_force))
+                Context().run(method, Moment(index, stamp / 1000, self.active))
         try:
             self._snapshots.translated(self.state, self.schema, strict=True)
         except Untranslatable:
@@ -266,15 +266,15 @@ class Replicated(StateMachine, Generic[S]):
     def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
         # A release without a higher version would wait for ever for the upgrade.
-        return self._snapshots.take(self.state, self.schema, strict=self.version > self.in_force)
+        return self._snapshots.take(self.state, self.schema, strict=self.version > self.active)
 
     def state_digest(self) -> bytes:
-        """Encode the fields of the schema in force, which all releases write alike."""
+        """Encode the fields of the active schema, which all releases write alike."""
         return self._snapshots.encode_shared(self.state, self.schema)
 
     @property
     def digest_format(self) -> bytes:
-        """This release's own schema, while none is in force."""
+        """This release's own schema, while none is active."""
         return encode_schemas({STATE: self.schemas[STATE]}) if self.schema is None else b""
 
     def is_large(self) -> bool:
@@ -295,19 +295,21 @@ class Replicated(StateMachine, Generic[S]):
         """Return the object whose fields are the state in memory."""
         return state
 
-    def _install(self, state: S, schema: SchemaInForce | None) -> None:
+    def _install(self, state: S, schema: ActiveSchema | None) -> None:
         self.state, self.schema, self._former = state, schema, None
 
-    def _record_schema(self, data: bytes, *, replace: bool) -> SchemaInForce:
+    def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
         """Return the schema that an entry carries. Of commands, a version's first records it."""
-        schema = SchemaInForce(data, self.schemas)
+        schema = ActiveSchema(data, self.schemas)
         if replace or self.schema is None:
             schema.check(self.schema or self._former)
             self.schema, self._former = schema, None
         return schema
 
-    def _encode_result(self, name: str, command: Command, result: Any) -> bytes | WithoutResult:
-        """Encode a result in the schema in force if possible, since sessions store it."""
+    def _encode_result(
+        self, name: str, command: CommandMethod, result: Any
+    ) -> bytes | WithoutResult:
+        """Encode a result in the active schema if possible, since sessions store it."""
         try:
             plain = command.plain_result(result)
         except TypeError:  # its text may differ between replicas
@@ -374,7 +376,7 @@ class Replicated(StateMachine, Generic[S]):
                 f"Else keep their names and types, and give new ones a default"
             ) from error
         if command.moment is not None:
-            arguments[command.moment] = Moment(index, stamp / 1000, self.in_force)
+            arguments[command.moment] = Moment(index, stamp / 1000, self.active)
         encode_result = partial(self._encode_result, name, command)
         context = context_of(Running(len(payload), encode_result))
         try:
@@ -398,7 +400,7 @@ def part_of(state: Any, path: Path) -> Any:
     return attrgetter(".".join(path))(state) if path else state
 
 
-def _inherits(kind: type, wanted: Command) -> bool:
+def _inherits(kind: type, wanted: CommandMethod) -> bool:
     return any(marked(each) is wanted for base in kind.__mro__ for each in vars(base).values())
 
 
@@ -411,9 +413,9 @@ def _generic_class(state: object) -> Any:
     return getattr(state, "__orig_class__", type(state))
 
 
-def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Path, Command]]:
+def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Path, CommandMethod]]:
     """All commands of an object and its parts, by their names in the log."""
-    found: dict[str, tuple[Path, Command]] = {}
+    found: dict[str, tuple[Path, CommandMethod]] = {}
     kind: Any = type(state)
     held: dict[Any, Any] = {}
     if get_origin(annotation) is kind:

@@ -13,7 +13,7 @@ class Running(NamedTuple):
     call_bytes: int
     """The size of the call in the log."""
     encode_result: Callable[[Any], object]
-    """Returns the bytes of a result in the schema in force; anything else if it is no result."""
+    """Returns the bytes of a result in the active schema; anything else if it is no result."""
 
 
 RUNNING: ContextVar[Running | None] = ContextVar("running", default=None)

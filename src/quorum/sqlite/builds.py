@@ -2,8 +2,8 @@
 
 Builds differ in functions, rounding, options and extensions. So the build is replicated state:
 
-1. A server announces its build in the log when it starts, unless that one is in force. A build is
-   in force once a majority of the voters has announced it.
+1. A server announces its build in the log when it starts, unless that one is active. A build is
+   active once a majority of the voters has announced it.
 2. A server with another build answers no query, proposes no command, and stops before it would
    apply one.
 3. `Database.pause_writes` keeps all servers from proposing, until the next majority. So a server
@@ -81,11 +81,11 @@ def _hash(facts: object) -> str:
 class Builds:
     """The build that a cluster uses, and the announcements that could change it."""
 
-    in_force: str = ""
+    active: str = ""
     """The build that applies commands; empty in a new cluster."""
     is_paused: bool = True
     since: Index = 0
-    """The entry at which `in_force` has replaced another build."""
+    """The entry at which `active` has replaced another build."""
     announcements: Mapping[NodeId, str] = field(factory=dict)
 
     def to_bytes(self) -> bytes:
@@ -104,18 +104,18 @@ class Builds:
         if 2 * list(known.values()).count(build) <= len(voters):
             return evolve(self, announcements=known)
         return Builds(
-            build, is_paused=False, since=self.since if self.in_force in ("", build) else at
+            build, is_paused=False, since=self.since if self.active in ("", build) else at
         )
 
     def paused(self, *, is_paused: bool) -> Builds:
         """Return the state after `Database.pause_writes`. A new cluster is paused anyway."""
-        return Builds(self.in_force, is_paused, self.since) if self.in_force else self
+        return Builds(self.active, is_paused, self.since) if self.active else self
 
     def used(self) -> Builds:
         """Return the state after a command, which has stopped each server with another build."""
-        if not self.announcements or not self.in_force:
+        if not self.announcements or not self.active:
             return self
-        running = {name: it for name, it in self.announcements.items() if it == self.in_force}
+        running = {name: it for name, it in self.announcements.items() if it == self.active}
         return self if running == self.announcements else evolve(self, announcements=running)
 
     def obstacle(self, build: str) -> str:
@@ -126,6 +126,6 @@ class Builds:
                 f"writes are paused until a majority of the servers has started with the same "
                 f"build of SQLite ({known or 'none has so far'})"
             )
-        if self.in_force != build:
-            return f"this server has SQLite {build}, but the cluster uses {self.in_force}"
+        if self.active != build:
+            return f"this server has SQLite {build}, but the cluster uses {self.active}"
         return ""

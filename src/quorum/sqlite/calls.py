@@ -20,19 +20,19 @@ from typing import Any, Final, TypeVar
 import trio
 from attrs import frozen
 
+from quorum.calls.retry import retry
 from quorum.core.messages import Index
 from quorum.errors import ConfigError, MachineFailed, MachineTooOld, QuorumError, Unavailable
 from quorum.log import log_event
 from quorum.machine.session_requests import HEADER_BYTES, MAGIC, Request, parse
 from quorum.machine.state_machine import Failed
-from quorum.objects.commands import Command, Path
+from quorum.objects.commands import CommandMethod, Path
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated
+from quorum.replica.replica import Replica
 from quorum.sqlite.builds import GUIDE, Builds, own_build, own_extensions
 from quorum.sqlite.connection import STEPS_MAX
 from quorum.sqlite.files import Files
-from quorum.trio.replica import Replica
-from quorum.trio.retry import retry
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -110,7 +110,7 @@ class Calls(Replicated[Any]):
         self.state = bound(self.state, db=self.files.writer.handle, _calls=self)
 
     def encode_call(
-        self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, path: Path, command: CommandMethod, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bytes:
         """Encode a call with the present time."""
         call = super().encode_call(path, command, args, kwargs)
@@ -149,7 +149,7 @@ class Calls(Replicated[Any]):
 
     def upgrade(self, version: int) -> None:
         """See `StateMachine.upgrade`. A restart passes through the versions that the file had."""
-        if version > self.in_force:
+        if version > self.active:
             super().upgrade(version)
 
     def migrate(self, version: int) -> None:
@@ -164,7 +164,7 @@ class Calls(Replicated[Any]):
             ((size,),) = writer.run(
                 "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
             )
-            for each in range(self.in_force + 1, version + 1):
+            for each in range(self.active + 1, version + 1):
                 self._migrate_within(each, STEPS_MAX + MIGRATION_STEPS_PER_BYTE * size)
         finally:
             if not isinstance(writer.fault, MachineFailed):
@@ -185,9 +185,9 @@ class Calls(Replicated[Any]):
         return self.builds.obstacle(self.build)
 
     def _check_build(self, what: str) -> None:
-        if self.builds.in_force not in ("", self.build):
+        if self.builds.active not in ("", self.build):
             raise MachineTooOld(
-                f"{what} needs SQLite {self.builds.in_force}, and this server has {self.build}, "
+                f"{what} needs SQLite {self.builds.active}, and this server has {self.build}, "
                 f"which could give other results. It stops, and its data is intact: start it with "
                 f"the cluster's build. To change that, {GUIDE}"
             )
@@ -212,11 +212,11 @@ class Calls(Replicated[Any]):
     async def _before_upgrade(self, replica: Replica[Any]) -> None:
         """Give the migrations a time, and refuse them if servers are changing their builds."""
         await replica.do(type(self.state)._quorum_tick)  # noqa: SLF001 - ours
-        if self.builds.in_force and (obstacle := self._obstacle):
+        if self.builds.active and (obstacle := self._obstacle):
             raise Unavailable(f"{obstacle}; nothing was changed: {GUIDE}")
 
     async def _announce(self, replica: Replica[Any]) -> None:
-        """Announce our build until it is in force, whenever the voters or a pause require it."""
+        """Announce our build until it is active, whenever the voters or a pause require it."""
         server, announced_to = replica.server, None
         announce = type(self.state)._quorum_announce  # noqa: SLF001 - ours
         while True:
@@ -226,7 +226,7 @@ class Calls(Replicated[Any]):
                 if not self._obstacle and known in (None, self.build):
                     return
                 voters = list(server.statistics().members.voters)
-                is_forgotten = known is None and self.build != self.builds.in_force
+                is_forgotten = known is None and self.build != self.builds.active
                 if voters != announced_to or (is_forgotten and server.id in voters):
                     await replica.do(announce, server.id, self.build, voters)
                     announced_to = voters

@@ -30,7 +30,7 @@ from quorum.errors import ConfigError, MachineTooOld, UnsupportedFormat
 from quorum.machine.session_snapshot import Row
 from quorum.machine.sessions import StoredSessions
 from quorum.machine.state_machine import SnapshotData
-from quorum.objects.schema_in_force import SchemaInForce
+from quorum.objects.active_schema import ActiveSchema
 from quorum.sqlite.builds import Builds
 from quorum.sqlite.calls import Calls, MustBeAlone
 from quorum.sqlite.connection import quoted
@@ -97,7 +97,7 @@ class DatabaseMachine(StoredSessions):
         self._commands = Calls(state, call_bytes_max)
         super().__init__(self._commands, **limits)
         self._sql_schema, self._prepare = state.schema, state.prepare_connection
-        self._saved_schema: SchemaInForce | None = None
+        self._saved_schema: ActiveSchema | None = None
         self._saved_builds: Builds | None = None
         self._files: Files | None = None
 
@@ -298,8 +298,8 @@ class DatabaseMachine(StoredSessions):
         commands.bind_writer()
         commands.time = values[_Key.TIME]
         commands.builds = self._saved_builds = Builds.from_bytes(values[_Key.BUILDS])
-        commands.in_force, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]
-        commands.schema = self._saved_schema = data and SchemaInForce(data, commands.schemas)
+        commands.active, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]
+        commands.schema = self._saved_schema = data and ActiveSchema(data, commands.schemas)
         if commands.schema:
             commands.schema.check()
         self._load_sessions()

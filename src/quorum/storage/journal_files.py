@@ -12,7 +12,7 @@
 Recovery reads everything before it changes anything, and can be interrupted and repeated. It then
 continues the last segment, so restarts need no space. A new segment begins when the last one is
 full, and when a snapshot has replaced the entries in it; segments and snapshots that the state no
-longer needs are deleted. So besides the log and the snapshot in force, a directory holds at most
+longer needs are deleted. So besides the log and the active snapshot, a directory holds at most
 
     - older entries of one segment (`SEGMENT_BYTES`, or one snapshot interval if that is less),
     - `SPARE_SNAPSHOTS_MAX` other snapshots,
@@ -277,7 +277,7 @@ class JournalFiles:
         return SnapshotFile(source, found.start, found.size)
 
     def check(self) -> Recovered:
-        """Look for damage, also in the snapshot in force, and return the state. Change nothing."""
+        """Look for damage, also in the active snapshot, and return the state. Change nothing."""
         _, recovered = self._read()
         if recovered.mark.index > 0:
             self.open_snapshot(recovered.mark).close()
@@ -301,7 +301,7 @@ class JournalFiles:
         if recovered.mark.index > 0:
             name = snapshot_name(recovered.mark)
             if name not in names:
-                raise corrupt(name, 0, "the snapshot in force is missing", directory=place)
+                raise corrupt(name, 0, "the active snapshot is missing", directory=place)
             with closing(disk.open(layout.directory / name)) as source:
                 check_snapshot_format(name, source)
         return recovery, recovered
@@ -457,10 +457,10 @@ class JournalFiles:
             raise StorageError(f"the snapshot at index {mark.index} was not saved")
 
     def _spare_snapshots(self) -> list[str]:
-        """Return the names of all snapshots but the one in force, lowest index first."""
+        """Return the names of all snapshots but the active one, lowest index first."""
         names = self._disk.names(self._layout.directory)
-        in_force = snapshot_name(self._outline.mark)
-        return [name for name in names if name != in_force and parse_snapshot_name(name)]
+        active = snapshot_name(self._outline.mark)
+        return [name for name in names if name != active and parse_snapshot_name(name)]
 
     def _delete(self, name: str) -> None:
         with suppress(FileNotFoundError):  # another thread may delete it, too

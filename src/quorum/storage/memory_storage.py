@@ -128,14 +128,14 @@ class MemoryStorage:
 
     def _keep(self, mark: SnapshotMark, data: bytes) -> None:
         self._snapshots[mark.index, mark.term] = data
-        in_force = self._replay.outline.mark
-        spare = sorted(self._snapshots.keys() - {(in_force.index, in_force.term)})
+        active = self._replay.outline.mark
+        spare = sorted(self._snapshots.keys() - {(active.index, active.term)})
         for key in spare[:-SPARE_SNAPSHOTS_MAX]:
             del self._snapshots[key]
 
     def _delete_replaced(self) -> None:
-        in_force = self._replay.outline.mark.index
-        for key in [key for key in self._snapshots if key[0] < in_force]:
+        active = self._replay.outline.mark.index
+        for key in [key for key in self._snapshots if key[0] < active]:
             del self._snapshots[key]
 
     def _check_saved(self, mark: SnapshotMark) -> None:

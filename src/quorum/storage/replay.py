@@ -17,7 +17,7 @@ from quorum.core.messages import Entries, Index, NodeId, ServerId, SnapshotMark,
 
 @define
 class Outline:
-    """A storage's state without the entries: hard state, snapshot in force, bounds of the log."""
+    """A storage's state without the entries: hard state, active snapshot, bounds of the log."""
 
     term: Term = 0
     vote: NodeId | None = None

@@ -13,9 +13,9 @@ import trio
 
 from quorum.core.messages import NodeId
 from quorum.errors import Indeterminate, NotLeader, QuorumError, Stopped, Unavailable
+from quorum.replica.replica import Replica
 from quorum.testing.history import History
 from quorum.testing.simulated_cluster import SimulatedCluster
-from quorum.trio.replica import Replica
 from quorum.trio.server import Server
 
 M = TypeVar("M")

@@ -28,10 +28,10 @@ from quorum.errors import MachineFailed
 from quorum.machine.state_machine import StateMachine
 from quorum.net.link import Link
 from quorum.net.memory import MemoryNetwork
+from quorum.replica.replica import Replica, open_replica
 from quorum.storage import Storage
 from quorum.storage.memory_storage import MemoryStorage
 from quorum.testing.determinism import CAUSES
-from quorum.trio.replica import Replica, open_replica
 from quorum.trio.server import Server, open_server
 
 M = TypeVar("M")

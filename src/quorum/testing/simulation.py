@@ -21,12 +21,12 @@ from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import OnDisk, StateMachine, check_usable
 from quorum.net.memory import MemoryNetwork
 from quorum.objects.replicated_object import Replicated, with_sessions
+from quorum.replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
 from quorum.testing.client import Client, work_once
 from quorum.testing.determinism import opened
 from quorum.testing.history import History
 from quorum.testing.reference import Reference, without_sessions
 from quorum.testing.simulated_cluster import SimulatedCluster
-from quorum.trio.replica import RESULT_BYTES_MAX, WINDOW_MAX
 from quorumkit.nursery import background_tasks
 from quorumkit.simulation.faults import disturb
 from quorumkit.simulation.run import Run, describe, objection

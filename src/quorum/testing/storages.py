@@ -141,7 +141,7 @@ async def refuses_a_gap(make: StorageFactory) -> None:
 
 
 async def trims(make: StorageFactory) -> None:
-    """A trim brings a snapshot into force and forgets the log before its tail."""
+    """A trim activates a snapshot and forgets the log before its tail."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1, 2, 2), term=2)])
@@ -155,8 +155,8 @@ async def trims(make: StorageFactory) -> None:
     assert (found.mark, found.base_term, found.entries) == (mark, 1, entries(3, 2, 2, 2))
 
 
-async def keeps_the_older_snapshot_in_force(make: StorageFactory) -> None:
-    """A snapshot that was only saved does not come into force, also not by a restart."""
+async def keeps_the_older_snapshot_active(make: StorageFactory) -> None:
+    """A snapshot that was only saved does not become active, also not by a restart."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1))])
@@ -174,7 +174,7 @@ async def keeps_the_older_snapshot_in_force(make: StorageFactory) -> None:
 
 
 async def deletes_replaced_snapshots(make: StorageFactory) -> None:
-    """When a snapshot comes into force, by a trim or by a reset, the older ones are deleted."""
+    """When a snapshot becomes active, by a trim or by a reset, the older ones are deleted."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1))])
@@ -190,7 +190,7 @@ async def deletes_replaced_snapshots(make: StorageFactory) -> None:
 
 
 async def keeps_few_snapshots_that_are_not_used(make: StorageFactory) -> None:
-    """Snapshots that were saved and never came into force do not pile up."""
+    """Snapshots that were saved and never became active do not pile up."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, *[1] * 10))])
@@ -198,7 +198,7 @@ async def keeps_few_snapshots_that_are_not_used(make: StorageFactory) -> None:
     for mark in marks:
         await storage.save_snapshot(mark, b"never used")
     kept = await readable(storage, *marks)
-    assert marks[-1] in kept, "the newest one may still come into force"
+    assert marks[-1] in kept, "the newest one may still become active"
     assert len(kept) <= SPARE_SNAPSHOTS_MAX
     await storage.close()
 
@@ -298,7 +298,7 @@ async def resets(make: StorageFactory) -> None:
 
 
 async def refuses_snapshots_that_are_not_there(make: StorageFactory) -> None:
-    """A snapshot that was never saved is neither loaded nor brought into force."""
+    """A snapshot that was never saved is neither loaded nor activated."""
     storage = make()
     await storage.load()
     mark = SnapshotMark(1, 1)
@@ -333,7 +333,7 @@ STORAGE_CHECKS: tuple[StorageCheck, ...] = (
     replaces_back_and_forth,
     refuses_a_gap,
     trims,
-    keeps_the_older_snapshot_in_force,
+    keeps_the_older_snapshot_active,
     deletes_replaced_snapshots,
     keeps_few_snapshots_that_are_not_used,
     keeps_snapshots_that_come_in_chunks,

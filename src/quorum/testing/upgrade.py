@@ -18,15 +18,15 @@ from quorum.machine.state_machine import (
     snapshot_bytes,
     switch_version,
 )
+from quorum.objects.active_schema import STATE, ActiveSchema, encode_schemas, result_key
 from quorum.objects.object_snapshot import plain_fields
 from quorum.objects.replicated_object import Replicated, with_sessions
-from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.objects.translation import Translator
 from quorum.objects.unions import TAG_PREFIX
+from quorum.replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
 from quorum.testing.determinism import opened, state_bytes
 from quorum.testing.reference import without_sessions
 from quorum.trio.backup_file import open_backup
-from quorum.trio.replica import RESULT_BYTES_MAX, WINDOW_MAX
 
 _LOST: Final = {
     "field": "was removed or renamed: keep it",
@@ -161,7 +161,7 @@ def _rehearse(
         resume_version(machine, 1, 0)
         switch_version(machine, 1, version, 0)
         if (this := _object_of(machine)) and (older := _object_of(before)):
-            this.schema = SchemaInForce(encode_schemas(older.schemas), this.schemas)
+            this.schema = ActiveSchema(encode_schemas(older.schemas), this.schemas)
     if not _are_alike(before, after, old, new):
         yield "the releases begin with different states: change the state in a migration"
         return

@@ -6,6 +6,7 @@
                                      |-> the link         (`quorum.net`)
 
 `loop` takes the events that have happened, steps the core, and carries out its effects. `inbox`
-collects the events, and `quorum.pending` the requests. `replica` and `session` repeat requests
-with the help of `retry`.
+collects the events, and `quorum.pending` the requests.
+
+The driver makes one attempt for each request. `quorum.calls` repeats requests that have failed.
 """

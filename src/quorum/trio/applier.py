@@ -24,7 +24,7 @@ from typing import Any, NamedTuple, TypeAlias
 import trio
 
 from quorum.core.effects import Apply, Restore, Snapshot
-from quorum.core.events import Applied, Recovered
+from quorum.core.events import EntriesApplied, Recovered
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
@@ -106,7 +106,7 @@ class Applier:
         """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
         self._watcher_numbers = count()
 
-    def perform(self, order: Order) -> Sequence[Applied]:
+    def perform(self, order: Order) -> Sequence[EntriesApplied]:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         if (
             self._effects
@@ -126,7 +126,7 @@ class Applier:
                 return ()
             results = job.result_now()
         self._report(order.entries, results)
-        return (Applied(self.index),)
+        return (EntriesApplied(self.index),)
 
     def hurry(self) -> None:
         """Apply the entries that are being collected now, because a caller may need them."""
@@ -203,7 +203,7 @@ class Applier:
                             await self._apply_slices(entries)
                         case _Started(entries, job):
                             self._report(entries, await job.result())
-                            self._inbox.put(Applied(self.index))
+                            self._inbox.put(EntriesApplied(self.index))
                         case Restore(mark):
                             await self._restore(mark)
                         case Snapshot(mark):
@@ -235,7 +235,7 @@ class Applier:
         while start < len(entries):
             stop = _slice_end(entries, start)
             await self._apply_with_digests(entries.slice(first + start, first + stop))
-            self._inbox.put(Applied(self.index))
+            self._inbox.put(EntriesApplied(self.index))
             await trio.lowlevel.checkpoint()
             start = stop
 
@@ -389,7 +389,7 @@ class Applier:
             self._digests.restored(mark)
         if self._host.observer is not None:
             self._host.observer.restored(self._machine, mark.index)
-        self._inbox.put(Applied(mark.index))
+        self._inbox.put(EntriesApplied(mark.index))
         self._wake_watchers()
 
     async def _put_in_place(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:

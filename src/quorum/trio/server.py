@@ -139,8 +139,8 @@ class Server:
         """Change the members of the cluster; return the index of the new configuration.
 
         Any server can be asked; it forwards the request to the leader. `expected` is the index of
-        the configuration that the caller knows (`statistics().members_index`): if another one is in
-        force, the change is refused.
+        the configuration that the caller knows (`statistics().members_index`): if another one is
+        active, the change is refused.
 
         This makes exactly the change that you ask for. A voter that does not run yet thus lowers
         the fault tolerance until it has caught up; `add_member` and `replace_member` avoid that.

@@ -334,28 +334,3 @@ def opener(
         return open_facade(open(*args, **kwargs), facade, make_error)
 
     return update_wrapper(call, open)
-
-
-def as_trio_function(function: Callable[[A], Awaitable[T]]) -> Callable[[A], Awaitable[T]]:
-    """Wrap a coroutine function of this asyncio loop, so that trio can call it."""
-    loop = asyncio.get_running_loop()
-
-    async def in_asyncio(argument: A) -> T:
-        return await function(argument)
-
-    async def in_trio(argument: A) -> T:
-        done, token = trio.Event(), trio.lowlevel.current_trio_token()
-
-        def set_done(_: object) -> None:
-            with suppress(trio.RunFinishedError):
-                token.run_sync_soon(done.set)
-
-        future = asyncio.run_coroutine_threadsafe(in_asyncio(argument), loop)
-        future.add_done_callback(set_done)
-        try:
-            await done.wait()
-        finally:
-            future.cancel()  # has no effect if it is done
-        return future.result()
-
-    return in_trio

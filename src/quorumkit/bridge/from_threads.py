@@ -256,14 +256,3 @@ def opener(
         return open_facade(open(*args, **kwargs), facade, make_error)
 
     return update_wrapper(call, open)
-
-
-def as_trio_function(function: Callable[[A], T]) -> Callable[[A], Awaitable[T]]:
-    """Wrap a blocking function, so that trio can await it.
-
-    It may itself wait for other calls, so it does not use the limited number of trio's threads.
-    """
-    limiter = trio.CapacityLimiter(inf)
-    return lambda argument: trio.to_thread.run_sync(
-        function, argument, abandon_on_cancel=True, limiter=limiter
-    )

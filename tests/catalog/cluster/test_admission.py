@@ -33,7 +33,7 @@ async def servers_after_a_while(cluster: Cluster) -> tuple[str, ...]:
 
 
 async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_clock):
-    """It needs each feature, and in the version in force."""
+    """It needs each feature, and in the active version."""
     async with open_cluster(BOOKS, FILMS, servers=1, clients=0) as cluster:
         await servers_after_a_while(cluster)
         for features, lacks in (
@@ -49,9 +49,7 @@ async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_
         assert "s4" in await servers_after_a_while(cluster)
 
 
-async def test_a_server_that_left_does_not_return_below_the_version_in_force(
-    autojump_clock, caplog
-):
+async def test_a_server_that_left_does_not_return_below_the_active_version(autojump_clock, caplog):
     """It has its data and asks for no admission, so the leader's log names what it lacks."""
     async with open_cluster(evolve(FILMS, version=1), clients=0) as cluster:
         await cluster.nodes["s3"].leave()
@@ -118,7 +116,7 @@ def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
 def test_a_client_agent_does_not_load_raft():
     """That would be a sixth of the time of its start. It shares types and sessions with it."""
     needed = {"quorum.core", "quorum.core.messages"}
-    needed |= {"quorum.trio", "quorum.trio.releases", "quorum.trio.retry", "quorum.trio.session"}
+    needed |= {"quorum.trio", "quorum.calls.releases", "quorum.calls.retry", "quorum.calls.session"}
     code = "import sys, catalog.standard; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 

@@ -9,13 +9,13 @@ from catalog import Service
 from catalog.cluster.operator import TransferLeadership
 from catalog.features.kv.commands import Acquire
 from catalog.features.sessions.table import CreateSession, RenewSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.write import Write
 
 
 async def held(agent, *, ttl):
     """Create a session that holds the key `lock`; return its id."""
-    session = Session("s", agent.name, ttl=ttl, lock_delay=0.0, node_checks=())
+    session = SessionRecord("s", agent.name, ttl=ttl, lock_delay=0.0, node_checks=())
     assert (await agent.ask(Write(CreateSession(session)))).ok
     assert (await agent.ask(Write(Acquire("lock", b"", session=session.id)))).ok
     return session.id

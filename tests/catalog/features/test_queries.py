@@ -15,7 +15,7 @@ from catalog.features.services.commands import RegisterNode, RegisterService, Se
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
 from catalog.features.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession, GetSession, Sessions
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.command import Applied
 from tests.catalog.stores import Registry
 
@@ -39,7 +39,7 @@ def full(registry: Registry, write: Write) -> Registry:
         PutKey("a/1/y", b""),
         PutKey("a/2", b""),
         PutKey("b", b""),
-        CreateSession(Session("s", "n1")),
+        CreateSession(SessionRecord("s", "n1")),
     )
     return registry
 

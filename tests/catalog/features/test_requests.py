@@ -38,7 +38,7 @@ from catalog.cluster.requests import (
     Reload,
     Role,
 )
-from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
+from catalog.config.autopilot import ActiveAutopilotConfig, AutopilotConfig
 from catalog.errors import ProtocolError
 from catalog.extend import Access
 from catalog.features.acl.requests import (
@@ -95,7 +95,7 @@ from catalog.features.services.values import (
     View,
 )
 from catalog.features.sessions.table import GetSession, RenewSession, Sessions
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import Consistency, Request
@@ -117,7 +117,7 @@ TOKEN = Token(UUID, "secret", roles=["admins"], identities=[Identity("node", "n"
 NODE = Node("n", "h")
 WEB = Service("web", checks=[TtlCheck(5)])
 STATE = CheckState("c", Status.WARNING, "slow")
-SESSION = Session("s", "n", ttl=10)
+SESSION = SessionRecord("s", "n", ttl=10)
 KEY = KeyValue("k", b"v", 1, 2, 3, 4, "s")
 STALE = Consistency.STALE
 COORDINATE = Coordinate("n", (0.0, 1.0))
@@ -187,7 +187,7 @@ EXAMPLES = [
     (RemovePeer("s"), 8),
     (TransferLeadership("s"), "s"),
     (Health(), HealthReport(True, 1, 1, (HEALTH,))),
-    (GetAutopilotConfig(), AutopilotConfigInForce(AutopilotConfig(interval=5), 3, 4)),
+    (GetAutopilotConfig(), ActiveAutopilotConfig(AutopilotConfig(interval=5), 3, 4)),
     (OpenSnapshot(), SnapshotMark("token", 7, 100, b"digest")),
     (ReadSnapshot("token", 5), b"chunk"),
     (RestoreChunk("id", 1, b"chunk", b"digest"), Applied(7)),

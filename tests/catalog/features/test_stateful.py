@@ -40,10 +40,10 @@ from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Se
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.store.command import Applied, Command
 from catalog.store.query import Query
-from catalog.store.schema import Schema
+from catalog.store.schema import FeatureSet
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog.watch.local_copy import LocalCopy
@@ -115,7 +115,7 @@ key_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(
         CreateSession,
         st.builds(
-            Session,
+            SessionRecord,
             sessions,
             nodes,
             behaviour=st.sampled_from(Behaviour),
@@ -174,7 +174,7 @@ class Model:
         self.keys: dict[str, dict[str, Any]] = {}
         self.locks: dict[str, int] = {}
         """Key to how often it was acquired."""
-        self.sessions: dict[str, Session] = {}
+        self.sessions: dict[str, SessionRecord] = {}
         self.delays: dict[str, int] = {}
         self.coordinates: dict[str, Coordinate] = {}
 
@@ -326,7 +326,7 @@ class Model:
         if key not in self.keys or self.keys[key] != self.keys[key] | new:
             self.keys[key] = {**new, "modified": index}
 
-    def stands(self, session: Session) -> bool:
+    def stands(self, session: SessionRecord) -> bool:
         """Return whether a session's node and checks exist, and no check is critical."""
         homes = [self.checks_with(session.node, check_id) for check_id in session.checks]
         return session.node in self.nodes and all(
@@ -385,7 +385,7 @@ class RegistryMachine(RuleBasedStateMachine):
     def start(self) -> None:
         """Begin with two healthy nodes."""
         self.model = self.MODEL()
-        self.decode = Schema(self.FEATURES).decode
+        self.decode = FeatureSet(self.FEATURES).decode
         self.replicas = [Registry(self.FEATURES, changes_max=size) for size in (2, 6, 1000)]
         self.caches = {name: LocalCopy(SERVICE_TABLE) for name in NAMES}
         self.copies = {prefix: LocalCopy(KEY_TABLE) for prefix in PREFIXES}

@@ -34,7 +34,7 @@ from catalog.features.services.values import (
     Weights,
 )
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.rpc import codec as wire
 from catalog.store.changes import ChangeKind
 from catalog.store.command import Command, tag_of
@@ -101,7 +101,7 @@ operations = st.one_of(
     st.builds(
         CreateSession,
         st.builds(
-            Session,
+            SessionRecord,
             texts,
             texts,
             behaviour=st.sampled_from(Behaviour),

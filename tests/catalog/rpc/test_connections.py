@@ -21,11 +21,11 @@ from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.frames import (
     MAGIC,
     VERSIONS,
-    Call,
     Cancel,
     Failure,
     FrameReader,
     Hello,
+    RequestFrame,
     Result,
     encode,
 )
@@ -268,7 +268,7 @@ async def test_a_request_that_is_too_big_is_not_sent(handler, address):
         MAGIC + b"\x00\x00\x00\x03abc",
         MAGIC + HELLO[:-1],
         MAGIC + HELLO + HELLO,
-        MAGIC + encode(Call(1, "Get", False, b"")),
+        MAGIC + encode(RequestFrame(1, "Get", False, b"")),
         MAGIC + encode(Hello(Versions(99, 99), "", "")),
     ],
 )
@@ -292,8 +292,8 @@ async def test_hostile_greetings_end_their_own_connection_only(
         b"\x7f\xff\xff\xff",
         encode(Result(1, b"")),
         HELLO,
-        2 * encode(Call(1, "Get", False, dumps(Get("slow")))),
-        encode(Call(1, "Get", False, b""))[:-1],
+        2 * encode(RequestFrame(1, "Get", False, dumps(Get("slow")))),
+        encode(RequestFrame(1, "Get", False, b""))[:-1],
     ],
 )
 async def test_hostile_calls_end_their_own_connection_only(
@@ -312,9 +312,11 @@ async def test_hostile_calls_end_their_own_connection_only(
 async def test_bad_requests_are_answered_as_such(stranger):
     """An invalid request fails alone, and the connection continues."""
     await greet(stranger)
-    await stranger.send_all(encode(Call(1, "Get", False, b"\xff")))
-    await stranger.send_all(encode(Call(2, "nonsense", False, b"")))
-    await stranger.send_all(encode(Call(3, "Get", False, dumps(Get("k")))) + encode(Cancel(77)))
+    await stranger.send_all(encode(RequestFrame(1, "Get", False, b"\xff")))
+    await stranger.send_all(encode(RequestFrame(2, "nonsense", False, b"")))
+    await stranger.send_all(
+        encode(RequestFrame(3, "Get", False, dumps(Get("k")))) + encode(Cancel(77))
+    )
     reader, frames = FrameReader(frame_bytes_max=1 << 20), []
     with trio.fail_after(10):
         while len(frames) < 3:
@@ -329,7 +331,7 @@ async def test_calls_and_connections_are_bounded(handler, address, stranger, mon
     """One too many is refused, with an error that says so, and the others go on."""
     monkeypatch.setattr(serving, "CALLS_MAX", 2)
     monkeypatch.setattr(serving, "CONNECTIONS_MAX", 1)
-    held = [encode(Call(number, "Get", False, dumps(Get("held")))) for number in range(3)]
+    held = [encode(RequestFrame(number, "Get", False, dumps(Get("held")))) for number in range(3)]
     await greet(stranger)
     await stranger.send_all(b"".join(held))
     reader, frames = FrameReader(frame_bytes_max=1 << 20), []

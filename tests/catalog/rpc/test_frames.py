@@ -14,13 +14,13 @@ from catalog.rpc.frames import (
     CALL,
     FAILURE,
     HEADER,
-    Call,
     Cancel,
     Failure,
     FrameReader,
     Hello,
     Partial,
     Ping,
+    RequestFrame,
     Result,
     decode,
     encode,
@@ -35,7 +35,7 @@ FRAMES = st.one_of(
     st.builds(
         Hello, VERSIONS, st.text(), st.text().filter(str.isprintable), st.text("0123456789abcdef-")
     ),
-    st.builds(Call, NUMBERS, st.text(), st.booleans(), st.binary(), st.booleans()),
+    st.builds(RequestFrame, NUMBERS, st.text(), st.booleans(), st.binary(), st.booleans()),
     st.builds(Partial, NUMBERS, st.binary()),
     st.builds(Ping, NUMBERS),
     st.builds(Cancel, NUMBERS),

@@ -10,12 +10,21 @@ import trio.testing
 
 from catalog.errors import CatalogError
 from catalog.features.kv.queries import Get
-from catalog.rpc.channel import Channel
+from catalog.rpc.channel import FrameStream
 from catalog.rpc.codec import dumps, unpacked
 from catalog.rpc.connections import Connection, open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.forward import Forwarder
-from catalog.rpc.frames import MAGIC, VERSIONS, Call, FrameReader, Hello, Ping, Result, encode
+from catalog.rpc.frames import (
+    MAGIC,
+    VERSIONS,
+    FrameReader,
+    Hello,
+    Ping,
+    RequestFrame,
+    Result,
+    encode,
+)
 from catalog.rpc.identity import ClusterIdentity
 from catalog.store.query import Reply
 
@@ -26,7 +35,9 @@ LARGE = bytes(600_000)
 async def pair(nursery):
     """A connection, and its other end that no task serves."""
     ours, theirs = trio.testing.lockstep_stream_pair()
-    connection = Connection(Channel(ours, frame_bytes_max=10_000_000), "a:1", ClusterIdentity(), "")
+    connection = Connection(
+        FrameStream(ours, frame_bytes_max=10_000_000), "a:1", ClusterIdentity(), ""
+    )
     nursery.start_soon(connection.run)
     return connection, theirs
 
@@ -74,7 +85,7 @@ async def answer_all(stream: trio.SocketStream) -> None:
     await stream.receive_some(len(MAGIC))
     async for data in stream:
         for frame in reader.feed(bytes(data)):
-            if isinstance(frame, Call):
+            if isinstance(frame, RequestFrame):
                 await stream.send_all(encode(Result(frame.id, dumps(Reply(None, 1)))))
 
 

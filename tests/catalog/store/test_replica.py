@@ -7,7 +7,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from catalog.features.kv.commands import PutKey
-from catalog.store.replica import GROUP_SECONDS_MAX, Replica
+from catalog.store.replica import GROUP_SECONDS_MAX, StoreReplica
 from catalog.store.versions import RaiseVersions, packed
 from catalog.store.write import Write
 from quorum import NotLeader
@@ -34,10 +34,10 @@ def replica():
     """A replica of the standard registry on that server."""
     store = Registry()
     write(store, RaiseVersions(store.supported, packed(store.schemas)))
-    return Replica(StalledServer(), store, "epoch")  # type: ignore[arg-type]
+    return StoreReplica(StalledServer(), store, "epoch")  # type: ignore[arg-type]
 
 
-async def write_until(replica: Replica, deadline: float) -> None:
+async def write_until(replica: StoreReplica, deadline: float) -> None:
     """Write, and give up at the deadline."""
     with trio.move_on_at(deadline):
         await replica.write(WRITE)

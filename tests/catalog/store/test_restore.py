@@ -18,7 +18,7 @@ from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store import restore as restoring
 from catalog.store.command import Refusal
 from catalog.store.machine import machine_of
@@ -33,7 +33,7 @@ NODE = Node("n1", "10.0.0.1")
 
 def session(name):
     """A session that depends on no check, and leaves no delay."""
-    return Session(name, "n1", node_checks=(), lock_delay=0.0)
+    return SessionRecord(name, "n1", node_checks=(), lock_delay=0.0)
 
 
 @pytest.fixture
@@ -121,7 +121,9 @@ def test_fencing_tokens_keep_growing_after_a_restore(old, new):
 
 def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
     """The clocks of two logs have nothing to do with each other."""
-    write(old, CreateSession(Session("d", "n1", node_checks=(), lock_delay=5.0)), stamp=90_000)
+    write(
+        old, CreateSession(SessionRecord("d", "n1", node_checks=(), lock_delay=5.0)), stamp=90_000
+    )
     write(old, Acquire("slow", b"", session="d"), DestroySession("d"), stamp=90_000)
     write(new, PutKey("x", b""), stamp=1_000)
     write(new, *chunks_of(old.to_bytes()), stamp=2_000)
@@ -291,7 +293,7 @@ def test_a_snapshot_with_unfinished_chunks_is_restored_without_them(old, new):
 
 
 def test_a_snapshot_needs_the_versions_that_it_was_written_with(old, new):
-    """The versions in force decide, so that upgraded and other servers give the same answer."""
+    """The active versions decide, so that upgraded and other servers give the same answer."""
     features = [evolve(one, version=2) if one.name == "kv" else one for one in FEATURES]
     later, upgraded = Registry(features), Registry(features)
     write(later, RaiseVersions(later.supported), PutKey("a", b""))

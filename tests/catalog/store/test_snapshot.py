@@ -16,7 +16,7 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.sessions.table import CreateSession, DestroySession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.snapshot import parts_by_table
 from catalog.store.store import ReplicatedStore
 from tests.catalog.stores import FEATURES, Registry, write
@@ -31,7 +31,7 @@ def full(registry: Registry) -> Registry:
         SetNodeHealth("n1", Status.PASSING),
         RegisterCheck("n1", CheckState("disk", Status.PASSING)),
         RegisterService("n1", Service("web", checks=[TtlCheck(5)])),
-        *(CreateSession(Session(name, "n1")) for name in "st"),
+        *(CreateSession(SessionRecord(name, "n1")) for name in "st"),
         *(Acquire(name, b"v", name) for name in "st"),
         DestroySession("t"),
         DeleteKey("t"),

@@ -40,7 +40,7 @@ from catalog.features.services.commands import (
 )
 from catalog.features.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.transactions import Transaction
 from tests.catalog.stores import Registry
@@ -57,7 +57,7 @@ def full(registry: Registry, write: Write) -> Registry:
         RegisterNode(NODE),
         SetNodeHealth("n1", Status.PASSING),
         RegisterService("n1", Service("web")),
-        CreateSession(Session("s", "n1")),
+        CreateSession(SessionRecord("s", "n1")),
         Acquire("lock", b"1", "s"),
         PutKey("a", b"2"),
         SetCoordinates([Coordinate("n1", (0.0, 0.1))]),
@@ -130,7 +130,7 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
 
 def test_a_lock_passes_on_within_a_transaction(full: Registry, write: Write) -> None:
     """One transaction can end a session without a delay and acquire its lock."""
-    write(full, CreateSession(Session("t", "n1", lock_delay=0)), Acquire("k", b"", "t"))
+    write(full, CreateSession(SessionRecord("t", "n1", lock_delay=0)), Acquire("k", b"", "t"))
     (answer,) = write(
         full, Transaction([DestroySession("t"), DeleteKey("k"), Acquire("k", b"", "s")])
     )
@@ -140,8 +140,8 @@ def test_a_lock_passes_on_within_a_transaction(full: Registry, write: Write) -> 
 
 
 def test_the_delay_holds_within_a_transaction(full: Registry, write: Write) -> None:
-    """The session's lock-delay is in force from the step that ends it."""
-    write(full, CreateSession(Session("t", "n1")))
+    """The session's lock-delay is active from the step that ends it."""
+    write(full, CreateSession(SessionRecord("t", "n1")))
     (answer,) = write(full, Transaction([DestroySession("s"), Acquire("lock", b"", "t")]))
 
     assert LOCK_DELAYED == answer.refusal

@@ -99,7 +99,7 @@ async def restart(cluster: Cluster, name: str, *features: Feature) -> None:
 
 
 def versions(cluster: Cluster, feature: str = "counters") -> set[int]:
-    """Return the versions that are in force at the servers."""
+    """Return the versions that are active at the servers."""
     return {server.db.version(feature) for server in cluster.servers}
 
 
@@ -287,7 +287,7 @@ LABELLED_RELEASE = Feature("counters", [LABELLED], [SetLabelled], version=2)
 
 
 @pytest.mark.long
-async def test_a_new_field_is_refused_until_its_version_is_in_force(autojump_clock):
+async def test_a_new_field_is_refused_until_its_version_is_active(autojump_clock):
     """The servers of the old release would stop at that entry."""
     async with open_cluster(UNLABELLED_RELEASE) as cluster:
         client, labelled = cluster.nodes["c1"], SetLabelled((Labelled("a", label="x"),))
@@ -327,7 +327,7 @@ class SetAndLabel(Set):
         db[LABELLED].put(Labelled("a", label="x"))
 
 
-def test_a_new_field_keeps_its_default_until_its_release_is_in_force():
+def test_a_new_field_keeps_its_default_until_its_release_is_active():
     """The older servers do not compute it, and would have other rows after their upgrade."""
     old = ReplicatedStore([UNLABELLED_RELEASE])
     new = ReplicatedStore([Feature("counters", [LABELLED], [SetAndLabel])])
@@ -390,7 +390,7 @@ async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, e
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 def test_a_new_index_that_fails_undoes_no_acknowledged_write(caplog, snapshot):
-    """It refuses such rows only once it is in force. `None` leaves a row out, and is no error."""
+    """It refuses such rows only once it is active. `None` leaves a row out, and is no error."""
     indexes = {"site": lambda row: row.name.split("/")[1], "none": lambda _row: None}
     indexed = Table("counters", Counter, "name", indexes)
     old = ReplicatedStore([UNLABELLED_RELEASE])
@@ -433,7 +433,7 @@ async def test_an_old_leader_confirms_a_renewal_for_a_table_that_gains_a_ttl(aut
 
 
 def test_a_server_that_is_far_behind_reads_a_snapshot_from_the_middle_of_a_restore():
-    """The backup fits the release in force, of which this server has not heard yet."""
+    """The backup fits the active release, of which this server has not heard yet."""
     leader, behind = ReplicatedStore([LABELLED_RELEASE]), ReplicatedStore([LABELLED_RELEASE])
     write(behind, RaiseVersions({}, packed(ReplicatedStore([UNLABELLED_RELEASE]).schemas)))
     write(leader, RaiseVersions(leader.supported, packed(leader.schemas)))

@@ -16,7 +16,7 @@ import trio
 from quorum import command
 from quorum.batteries import Value
 from quorum.bench import cluster, show
-from quorum.bench.calls import Call, made_up_calls
+from quorum.bench.calls import CallTemplate, made_up_calls
 from quorum.cli.app import main
 from quorum.sqlite import Database
 
@@ -87,7 +87,7 @@ def test_the_arguments_are_made_anew_for_each_call():
         def do(self, *arguments):
             return arguments
 
-    request = Call("order(Order(f'item-{n}'))", Shop()).requests(Replica())
+    request = CallTemplate("order(Order(f'item-{n}'))", Shop()).requests(Replica())
 
     made: list[object] = [request(), request()]
     assert made == [(Shop.order, Order("item-0")), (Shop.order, Order("item-1"))]

@@ -49,7 +49,7 @@ def test_a_sound_directory_is_described(
     assert "journal-0000000001: " in printed
     assert "records 1 to 3" in printed
     assert "entries 1 to 4, terms up to 2" in printed
-    assert "trim to 2, snapshot 2 in force" in printed
+    assert "trim to 2, active snapshot 2" in printed
     assert "server 'n1' of cluster 'blue': term 2, vote n2, log 2 to 4" in printed
     assert "snapshot-00000000000000000002-00000000000000000001: 5 bytes, voters n1, n2" in printed
     assert printed.splitlines()[-1] == "ok: 3 records, 3 entries"
@@ -103,7 +103,7 @@ def test_damaged_openings_and_snapshots_are_described(
 
 
 @pytest.mark.parametrize(("index", "status"), [(2, 1), (3, 0)])
-def test_a_damaged_snapshot_decides_the_status_if_it_is_in_force(
+def test_a_damaged_snapshot_decides_the_status_if_it_is_active(
     directory: Path, index: int, status: int
 ) -> None:
     """The status says whether a server could start, which ignores other snapshots."""
@@ -117,11 +117,11 @@ def test_a_damaged_snapshot_decides_the_status_if_it_is_in_force(
 def test_a_missing_snapshot_is_described(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A snapshot in force that is gone is damage."""
+    """An active snapshot that is gone is damage."""
     (directory / "snapshot-00000000000000000002-00000000000000000001").unlink()
 
     assert main(["inspect", str(directory)]) == 1
-    assert "which is in force, is missing" in capsys.readouterr().out
+    assert "which is active, is missing" in capsys.readouterr().out
 
 
 def test_a_server_that_tidies_up_meanwhile_is_no_damage(

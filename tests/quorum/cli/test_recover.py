@@ -53,7 +53,7 @@ def test_nothing_is_changed_without_yes(
     assert main(["recover", str(directory), "--members", "n1"]) == 0
     printed = capsys.readouterr().out
     assert "server 'n1' of cluster 'blue': term 3, last entry 4 of term 2" in printed
-    assert "configuration in force, of entry 0: voters n1 at h1:1, n2 at h2:2, n3" in printed
+    assert "active configuration, of entry 0: voters n1 at h1:1, n2 at h2:2, n3" in printed
     assert f"at entry 5 of term {3 + TERM_LEAP}: voters n1 at h1:1\n" in printed
     assert "Kept: everything up to entry 4" in printed
     assert "Never start again on their old disks: n2, n3." in printed

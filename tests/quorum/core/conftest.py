@@ -26,8 +26,8 @@ from quorum.core.effects import (
     Trim,
 )
 from quorum.core.events import (
-    Applied,
     Compacted,
+    EntriesApplied,
     Event,
     Persisted,
     Proposed,
@@ -102,9 +102,9 @@ class Group:
                 case Apply(entries):
                     commands = [e.payload for e in entries if e.kind == 0]
                     self.applied[name].extend(commands)
-                    follow_up.append(Applied(entries.last))
+                    follow_up.append(EntriesApplied(entries.last))
                 case Restore(mark):
-                    follow_up.append(Applied(mark.index))
+                    follow_up.append(EntriesApplied(mark.index))
                 case Snapshot(mark):
                     follow_up.append(Compacted(mark))
                 case SendSnapshot():

@@ -48,7 +48,7 @@ def test_any_set_of_voters_can_follow_any_other(make_group, target):
     assert all(group.applied[name] == [b"before", b"after"] for name in target)
 
 
-def test_a_configuration_is_in_force_as_soon_as_it_is_appended(make_group):
+def test_a_configuration_is_active_as_soon_as_it_is_appended(make_group):
     """The joint configuration is active on every server that has appended it."""
     group = make_group()
     group.elect("a")

@@ -12,7 +12,14 @@ import pytest
 
 from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Admit, Announce, Answer, Apply, Persist, Refusal, Refuse, Role, Send
-from quorum.core.events import Applied, Persisted, Proposed, ReadRequested, Received, Recovered
+from quorum.core.events import (
+    EntriesApplied,
+    Persisted,
+    Proposed,
+    ReadRequested,
+    Received,
+    Recovered,
+)
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
@@ -520,7 +527,7 @@ def test_a_new_leader_answers_reads_after_it_has_committed_in_its_term():
     assert [e for e in early if isinstance(e, Answer)] == []
 
     server.receive("b", AppendReply(1, server.raft._state.round, 1))
-    server.hear(Applied(1))
+    server.hear(EntriesApplied(1))
     effects = server.receive("b", AppendReply(1, server.raft._state.round, 1))
 
     assert [Answer(7, 1)] == [e for e in effects if isinstance(e, Answer)]

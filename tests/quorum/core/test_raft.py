@@ -8,7 +8,7 @@ from math import inf
 from quorum.config import Config, Tuning
 from quorum.core.effects import Announce, Apply, Effect, Persist, Restore, Role, Send, Snapshot
 from quorum.core.events import (
-    Applied,
+    EntriesApplied,
     Event,
     Persisted,
     Proposed,
@@ -37,7 +37,7 @@ def lead(server: Raft) -> list[Effect]:
         effects = server.step(events, now=now)
         story += effects
         events = [Persisted(e.ticket) for e in effects if isinstance(e, Persist)]
-        events += [Applied(e.entries.last) for e in effects if isinstance(e, Apply)]
+        events += [EntriesApplied(e.entries.last) for e in effects if isinstance(e, Apply)]
     assert server.statistics().role is Role.LEADER
     return story
 
@@ -81,7 +81,9 @@ def test_the_machine_is_never_flooded(run):
     assert APPLY_AHEAD_MAX == len(first.entries)
 
     (second,) = [
-        e for e in server.step([Applied(first.entries.last)], now=9.0) if isinstance(e, Apply)
+        e
+        for e in server.step([EntriesApplied(first.entries.last)], now=9.0)
+        if isinstance(e, Apply)
     ]
 
     assert APPLY_AHEAD_MAX + 1 == second.entries.first

@@ -16,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Apply, Persist, Restore, Send, Snapshot, Trim
 from quorum.core.events import (
-    Applied,
     Compacted,
+    EntriesApplied,
     MembersProposed,
     Persisted,
     Proposed,
@@ -77,9 +77,9 @@ class Cluster(RuleBasedStateMachine):
                 case Snapshot(mark):
                     self.disks[name].queue.append(Save(mark, b""))
                 case Apply(entries):
-                    self.step(name, Applied(entries.last))
+                    self.step(name, EntriesApplied(entries.last))
                 case Restore(mark):
-                    self.step(name, Applied(mark.index))
+                    self.step(name, EntriesApplied(mark.index))
                 case _:
                     pass
 

@@ -6,7 +6,14 @@ import random
 
 from quorum.config import Config
 from quorum.core.effects import Answer, Refusal, Refuse, Send
-from quorum.core.events import Applied, Persisted, Proposed, ReadRequested, Received, Recovered
+from quorum.core.events import (
+    EntriesApplied,
+    Persisted,
+    Proposed,
+    ReadRequested,
+    Received,
+    Recovered,
+)
 from quorum.core.messages import (
     AppendEntries,
     Entries,
@@ -112,7 +119,7 @@ def test_a_read_waits_until_the_machine_has_caught_up(make_group):
         e for e in leader.step([ReadRequested(2)], now=group.now) if isinstance(e, Answer)
     ] == []
 
-    effects = leader.step([Applied(2)], now=group.now)
+    effects = leader.step([EntriesApplied(2)], now=group.now)
 
     assert [Answer(2, 2)] == effects
 

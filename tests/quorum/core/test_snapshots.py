@@ -10,8 +10,8 @@ from attrs import evolve
 from quorum.config import Config, Tuning
 from quorum.core.effects import Apply, Persist, Report, Restore, Role, SendSnapshot, Snapshot, Trim
 from quorum.core.events import (
-    Applied,
     Compacted,
+    EntriesApplied,
     MembersProposed,
     NotCompacted,
     Persisted,
@@ -153,7 +153,7 @@ def test_a_snapshot_that_was_not_saved_is_taken_again(config):
                 go(Persisted(effect.ticket))
             elif isinstance(effect, Apply):
                 applied = effect.entries.last
-                go(Applied(applied))
+                go(EntriesApplied(applied))
             elif isinstance(effect, Snapshot):
                 orders.append(effect.mark)
 
@@ -261,7 +261,7 @@ def test_an_old_snapshot_and_a_leader_of_the_past_change_nothing(run):
     mark = SnapshotMark(5, 3, 0, ABC)
     recovered = Recovered(4, None, mark, run(6, 3, b"x"), 3)
     server = Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
-    server.step([Applied(5)], now=0.0)
+    server.step([EntriesApplied(5)], now=0.0)
 
     effects = server.step(
         [

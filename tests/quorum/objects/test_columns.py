@@ -22,11 +22,11 @@ from pydantic import BaseModel
 
 from catalog.rpc.codec import arrived
 from quorum import ConfigError, MachineTooOld, command, register_type
+from quorum.objects.active_schema import ActiveSchema, encode_schemas
 from quorum.objects.columns import LEVELS_MAX, Columns, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
 from quorum.objects.replicated_object import Replicated
-from quorum.objects.schema_in_force import SchemaInForce, encode_schemas
 from quorum.objects.shared_objects import may_have_shared, shared_places
 
 T = TypeVar("T")
@@ -299,7 +299,7 @@ def test_an_object_in_two_blocks_stays_one_object():
     """The snapshot has columns, in which the name of a field appears once for each block."""
     machine = Replicated(Jobs())
     machine.state = many_jobs()
-    machine.schema = SchemaInForce(encode_schemas(machine.schemas), machine.schemas)
+    machine.schema = ActiveSchema(encode_schemas(machine.schemas), machine.schemas)
     machine.state.jobs["0"].tags = machine.state.jobs[str(BLOCK)].tags
 
     machine.restore(data := machine.snapshot())
@@ -429,7 +429,7 @@ def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
         Replicated(dataclasses.make_dataclass("Keys", each, namespace={"clear": Jobs.clear})({}))
         for each in (fields, [*fields, ("added", int, 0)])
     )
-    old.schema = SchemaInForce(encode_schemas(old.schemas), old.schemas)
+    old.schema = ActiveSchema(encode_schemas(old.schemas), old.schemas)
     old.state.by_key = dict.fromkeys(keys, 1)
     return [old, new]
 
@@ -550,7 +550,7 @@ def test_a_record_in_the_field_of_a_generic_base_can_gain_a_field():
 
     old, new = release(), release(("added", int, 0))
     for machine in old, new:
-        machine.schema = SchemaInForce(encode_schemas(old.schemas), machine.schemas)
+        machine.schema = ActiveSchema(encode_schemas(old.schemas), machine.schemas)
     assert old.state_digest() == new.state_digest()
     old.restore(new.snapshot())
     assert old.state.item.number == 1

@@ -135,7 +135,7 @@ def announcements(cluster):
     return cluster.replicas["cem"]._session.machine.builds.announcements
 
 
-async def test_a_server_with_another_build_answers_no_query_until_that_is_in_force(idle):
+async def test_a_server_with_another_build_answers_no_query_until_that_is_active(idle):
     """Its functions could give other results. A linearizable read waits for the change."""
     cluster, restart = idle
     await restart("ann", "new")

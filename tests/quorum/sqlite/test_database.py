@@ -192,7 +192,7 @@ def test_a_restart_keeps_the_version_and_the_recorded_schema_of_the_commands(tmp
         machine.close()
     machine = start(tmp_path, Third)
     resume_version(machine, 3, 2)
-    assert (3, True) == (machine.machine.in_force, machine.machine.schema.is_own)
+    assert (3, True) == (machine.machine.active, machine.machine.schema.is_own)
     machine.close()
 
 

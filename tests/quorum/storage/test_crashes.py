@@ -373,12 +373,12 @@ def test_zeroed_sectors_are_noticed() -> None:
             reopened(restored({name: bytes(damaged)}))
 
 
-def test_the_snapshot_in_force_must_be_there() -> None:
+def test_the_active_snapshot_must_be_there() -> None:
     """A journal whose snapshot is gone is refused before the server starts."""
     disk = FaultyDisk()
     lived(disk)
     disk.remove(PLACE / "snapshot-00000000000000000015-00000000000000000006")
-    with pytest.raises(CorruptJournal, match="in force is missing"):
+    with pytest.raises(CorruptJournal, match="active snapshot is missing"):
         reopened(disk)
 
 
@@ -438,7 +438,7 @@ def test_trim_deletes_unneeded_files() -> None:
 
 
 def test_a_reset_needs_its_snapshot() -> None:
-    """A snapshot that was not saved does not come into force: the log before it would be lost."""
+    """A snapshot that was not saved does not become active: the log before it would be lost."""
     disk = FaultyDisk()
     files, _ = opened(disk)
     with pytest.raises(StorageError, match="was not saved"):

@@ -190,7 +190,7 @@ async def test_a_full_disk_says_so() -> None:
     ("operation", "at"), [("create", 1), ("write", 1), ("write", 2), ("sync", 1), ("rename", 1)]
 )
 async def test_a_snapshot_that_cannot_be_saved_is_all_that_is_lost(operation: str, at: int) -> None:
-    """Its space is free again, the older one is in force, and the journal goes on."""
+    """Its space is free again, the older one is active, and the journal goes on."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
     await storage.load()

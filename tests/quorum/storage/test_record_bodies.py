@@ -47,7 +47,7 @@ def test_a_write_comes_back_in_order() -> None:
 
 
 def test_a_trim_comes_back() -> None:
-    """A trim keeps the hard state that was in force."""
+    """A trim keeps the hard state that was active."""
     trim = Trim(MARK, 6, 1)
 
     assert Write((trim, Persist(0, 4, None))) == unpack_body(pack_trim(trim, term=4, vote=None))

@@ -132,7 +132,7 @@ def test_other_changes_are_named(new, words):
 
 
 def test_a_version_cannot_be_used_twice():
-    """A migration to a version that is in force would never run."""
+    """A migration to a version that is active would never run."""
     second = release(marks={"changed": 2})
     with pytest.raises(MachineFailed, match=r"@migration\(3\)"):
         check_upgrade(second, release(more={"late": migration(2)(lambda _: None)}))

@@ -19,7 +19,7 @@ from quorum.machine.state_machine import WithoutResult, snapshot_bytes
 from quorum.net import client_port
 from quorumkit.addresses import parse_address
 from tests.quorum.machine.test_sessions import entries_of
-from tests.quorum.trio.test_client import App, Servers
+from tests.quorum.remote.test_client import App, Servers
 
 
 async def test_pending_commands_are_limited(autojump_clock, cluster):

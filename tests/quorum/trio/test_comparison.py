@@ -29,8 +29,8 @@ from quorum.config import tuned
 from quorum.health import check
 from quorum.machine.environment import describe_environment
 from quorum.objects.replicated_object import INLINE_VALUES_MAX
+from quorum.remote.protocol import pack_error
 from quorum.testing import Cluster
-from quorum.trio.remote.protocol import pack_error
 
 TURNS = count()
 
@@ -392,7 +392,7 @@ async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, wri
     """Either may write. A real difference is still found."""
     machines = (release() for release in releases)
     async with running(machines.__next__) as (cluster, _, _):
-        await cluster.replicas["a"].do(Old.add)  # so the older release is in force
+        await cluster.replicas["a"].do(Old.add)  # so the older release is active
         for _ in range(6):
             await trio.sleep(2)
             await cluster.replicas[writer].do(type(cluster.machines[writer]).add)
@@ -435,7 +435,7 @@ async def test_different_results_are_logged(autojump_clock, caplog, culprit):
 
 async def test_different_results_in_a_batch_are_logged(autojump_clock, caplog, monkeypatch):
     """Under load nearly all commands are in batches."""
-    monkeypatch.setattr("quorum.trio.batches.Batches.is_idle", False)
+    monkeypatch.setattr("quorum.calls.batches.Batches.is_idle", False)
     async with running(names="ab") as (cluster, leader, _):
         await write(cluster, leader, 3)
         for method in (Ledger.add, Ledger.guess):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from quorum.core.events import Applied, Persisted
+from quorum.core.events import EntriesApplied, Persisted
 from quorum.trio.inbox import Inbox
 
 
@@ -13,16 +13,16 @@ async def test_take_returns_all_events():
     """Each event is returned once, in order of arrival."""
     inbox = Inbox()
     inbox.put(Persisted(1))
-    inbox.extend([Applied(1), Applied(2)])
+    inbox.extend([EntriesApplied(1), EntriesApplied(2)])
     await inbox.wait()
-    assert [Persisted(1), Applied(1), Applied(2)] == inbox.take()
+    assert [Persisted(1), EntriesApplied(1), EntriesApplied(2)] == inbox.take()
     assert [] == inbox.take()
 
 
 async def test_waiting_ends_with_an_event(autojump_clock):
     """An event or a call of `wake` ends the wait."""
     inbox = Inbox()
-    for bring in (lambda: inbox.put(Applied(1)), inbox.wake):
+    for bring in (lambda: inbox.put(EntriesApplied(1)), inbox.wake):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(inbox.wait)
             await wait_all_tasks_blocked()
@@ -51,7 +51,7 @@ async def test_the_latest_deadline_counts(autojump_clock, nursery):
         inbox.set_alarm(begun + old, trio.current_time())
         nursery.start_soon(inbox.wait)
         await wait_all_tasks_blocked()
-        inbox.put(Applied(1))
+        inbox.put(EntriesApplied(1))
         await wait_all_tasks_blocked()
         inbox.take()
         inbox.set_alarm(begun + new, trio.current_time())
@@ -65,14 +65,14 @@ async def test_other_tasks_can_add_to_a_pending_batch(autojump_clock):
     inbox = Inbox()
 
     async def bring():
-        inbox.put(Applied(2))
+        inbox.put(EntriesApplied(2))
 
     async with trio.open_nursery() as nursery:
-        inbox.put(Applied(1))
+        inbox.put(EntriesApplied(1))
         nursery.start_soon(bring)
         await inbox.wait()
         await inbox.wait()
-        assert [Applied(1), Applied(2)] == inbox.take()
+        assert [EntriesApplied(1), EntriesApplied(2)] == inbox.take()
 
 
 async def test_a_cancelled_wait_leaves_the_inbox_usable(autojump_clock):
@@ -80,6 +80,6 @@ async def test_a_cancelled_wait_leaves_the_inbox_usable(autojump_clock):
     inbox = Inbox()
     with trio.move_on_after(1):
         await inbox.wait()
-    inbox.put(Applied(1))
+    inbox.put(EntriesApplied(1))
     await inbox.wait()
-    assert [Applied(1)] == inbox.take()
+    assert [EntriesApplied(1)] == inbox.take()

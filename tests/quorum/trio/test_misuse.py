@@ -402,7 +402,7 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
             async with opened("cem", Sleeper()):
                 await trio.sleep_forever()
     assert "`wake` is missing" in str(caught.value)
-    assert "start it with the release that the cluster has put in force" in str(caught.value)
+    assert "start it with the release that the cluster has activated" in str(caught.value)
 
 
 @define

@@ -132,7 +132,7 @@ def _reproducible(seed: int, random: Random) -> Iterator[None]:
     with (
         seeded(seed),
         without_threads(),
-        patch("quorum.trio.remote.client.Random", lambda: random),
+        patch("quorum.remote.client.Random", lambda: random),
         patch.multiple("quorum.trio.digest_taker", thread_time=float, perf_counter=float),
     ):
         yield

@@ -34,8 +34,8 @@ from quorum.core.effects import (
     Trim,
 )
 from quorum.core.events import (
-    Applied,
     Compacted,
+    EntriesApplied,
     Event,
     Persisted,
     Received,
@@ -303,7 +303,7 @@ class Rig:
             case Apply(entries):
                 self._apply(server, entries)
                 self._moment(server)
-                self._step(server, Applied(entries.last))
+                self._step(server, EntriesApplied(entries.last))
             case Snapshot(mark):
                 data = snapshot_bytes(server.machine)
                 self.observer.snapshotted(server.name, mark.index, data)
@@ -314,7 +314,7 @@ class Rig:
                     if name == server.name and index <= mark.index:
                         self.outcomes[self._admitted.pop((name, index))[0]] = "lost"
                 self._moment(server)
-                self._step(server, Applied(mark.index))
+                self._step(server, EntriesApplied(mark.index))
 
     def _apply(self, server: Server, entries: Entries) -> None:
         for entry in entries:

@@ -24,7 +24,7 @@ from attrs import define, evolve, frozen
 from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Answer, Apply, Persist, Role, Send
 from quorum.core.events import (
-    Applied,
+    EntriesApplied,
     Event,
     MembersProposed,
     Persisted,
@@ -339,7 +339,7 @@ class Servers:
                 case _:
                     pass
         if applied != state.applied:
-            more = raft.step((Applied(applied),), now=0.0)
+            more = raft.step((EntriesApplied(applied),), now=0.0)
             assert not [each for each in more if isinstance(each, Send)]
             answers.extend((each.tag, each.index) for each in more if isinstance(each, Answer))
         after = self._intern(state, disk, rounds or before.rounds)

@@ -34,7 +34,7 @@ from attrs import define, field, frozen
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.values import Instance, Service, View
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.command import Applied
 from catalog.store.store import ReplicatedStore
 from quorum.core.messages import Entries
@@ -115,7 +115,7 @@ class Invariants:
     _log: dict[int, tuple[int, bytes, Applied]] = field(factory=dict)
     _appended: dict[tuple[str, bytes], int] = field(factory=dict)
     _first: tuple[int, float] | None = None
-    _sessions: dict[str, Session] = field(factory=dict)
+    _sessions: dict[str, SessionRecord] = field(factory=dict)
     _renewed: dict[str, float] = field(factory=dict)
     _destroying: dict[str, None] = field(factory=dict)
     _delays: dict[str, Delay] = field(factory=dict)
@@ -201,7 +201,7 @@ class Invariants:
                 self._lock(name, old, entry, stamp, ended)
                 self.keys[name].note(index, now, entry)
 
-    def _ended(self, now: float) -> dict[str, Session]:
+    def _ended(self, now: float) -> dict[str, SessionRecord]:
         sessions = {session.id: session for session in self.truth.sessions()}
         ended = {one.id: one for one in self._sessions.values() if one.id not in sessions}
         for begun in sessions.keys() - self._sessions.keys():
@@ -212,7 +212,7 @@ class Invariants:
             self._check_end(session, now)
         return ended
 
-    def _check_end(self, session: Session, now: float) -> None:
+    def _check_end(self, session: SessionRecord, now: float) -> None:
         node = self.truth.node(session.node)
         is_lost = bool(session.checks) or node is None
         if session.id in self._destroying or session.ttl is None or is_lost:
@@ -232,7 +232,7 @@ class Invariants:
         old: KeyValue | None,
         new: KeyValue | None,
         stamp: int,
-        ended: dict[str, Session],
+        ended: dict[str, SessionRecord],
     ) -> None:
         holder, heir = (one.session if one is not None else "" for one in (old, new))
         if holder == heir:

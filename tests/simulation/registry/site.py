@@ -35,7 +35,7 @@ from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch
 from catalog.standard import standard_with
 from catalog.store.command import Applied
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.store.snapshot import Image
 from catalog.wan.pool import Pool
 from quorum.core.events import Recovered
@@ -305,7 +305,7 @@ class Agent(Catalog):
         return self._composed.pool
 
     @property
-    def replica(self) -> Replica | None:
+    def replica(self) -> StoreReplica | None:
         """Its copy of the registry, if it is a server."""
         server = self._composed.server
         return None if server is None else server.replica

@@ -27,7 +27,7 @@ from catalog.features.kv.values import KeyValue
 from catalog.features.services.checks import TtlCheck
 from catalog.features.services.values import Change, Service, View
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.request import Consistency
 from catalog.store.command import Refused
 from catalog.store.write import Write
@@ -255,7 +255,9 @@ class Workload:
         random = agent.random
         mine = f"{agent.site.id}-{next(self._numbers)}"
         checks = ("serfHealth",) if random.random() < 0.3 else ()
-        session = Session(mine, agent.site.name, ttl=TTL, lock_delay=LOCK_DELAY, node_checks=checks)
+        session = SessionRecord(
+            mine, agent.site.name, ttl=TTL, lock_delay=LOCK_DELAY, node_checks=checks
+        )
         applied = await agent.ask(Write(CreateSession(session)))
         if not applied.ok:
             return

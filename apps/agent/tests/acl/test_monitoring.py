@@ -7,7 +7,7 @@ from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.write import Write
 from catalog_agent.features.history.requests import (
     History,
@@ -24,7 +24,7 @@ async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):
     root = agent.with_token("root")
     for node in ("open", "secret"):
         await root.ask(Write(RegisterNode(Node(node, "10.0.0.1"))))
-        await root.ask(Write(CreateSession(Session(node, node, node_checks=()))))
+        await root.ask(Write(CreateSession(SessionRecord(node, node, node_checks=()))))
         for name in ("open", "secret"):
             await root.ask(Write(RegisterService(node, Service(name, checks=[TtlCheck(9)]))))
             await root.ask(Write(Acquire(f"{name}/{node}", b"", node)))

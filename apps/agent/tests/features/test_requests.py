@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from catalog.features.services.checks import Status
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.node.feature import requests_of
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.request import Answerer
@@ -45,7 +45,7 @@ EXAMPLES = [
     (History(kind=HistoryKind.NODE), Reply((HistoryEvent(1, 1, 5, HistoryKind.NODE, "x"),), 1)),
     (InstancesAt(5), Reply((PastInstance("web", "w", "n", "h", 80, Status.PASSING),), 1)),
     (Overview("v"), OverviewReport("w", "dc1", 5, None, 1, (), (), (), (), None, operator=True)),
-    (LockHolders(), (LockHolder("k", Session("s", "n"), 5, None),)),
+    (LockHolders(), (LockHolder("k", SessionRecord("s", "n"), 5, None),)),
     (ReportAgent("n", 5, (Problem("disk", Status.WARNING, "full"),)), True),
 ]
 

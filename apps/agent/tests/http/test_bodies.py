@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog_agent.http.bodies import Fields, read_bytes, read_fields, read_list
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 
 JSON = st.recursive(
@@ -23,7 +23,7 @@ JSON = st.recursive(
 )
 
 
-def request(*parts: bytes) -> Call:
+def request(*parts: bytes) -> HttpRequest:
     """Return a request with a body in these parts."""
     left = list(parts)
 
@@ -31,7 +31,7 @@ def request(*parts: bytes) -> Call:
         body = left.pop(0)
         return {"type": "http.request", "body": body, "more_body": bool(left)}
 
-    return Call(Mock(), {"headers": []}, receive, {}, {}, Mock(), Mock())
+    return HttpRequest(Mock(), {"headers": []}, receive, {}, {}, Mock(), Mock())
 
 
 def test_names_of_fields_are_compared_without_case_and_underscores():

@@ -11,7 +11,7 @@ from catalog import Service, Status, TtlCheck
 from catalog.features.kv.commands import Acquire
 from catalog.features.services.commands import SetCheck
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.transactions import Batch
 from catalog.store.write import Write
 from catalog_agent.cli import main
@@ -88,7 +88,7 @@ async def test_a_lock_has_times_and_its_expiry_a_cause(agent, web, eventually):
     assert session == lock["session"]["id"]
     assert lock["since_ms"] + 600_000 < lock["ends_ms"]
 
-    brief = CreateSession(Session("brief", "n1", ttl=0.05))
+    brief = CreateSession(SessionRecord("brief", "n1", ttl=0.05))
     await agent.ask(Write(Batch([brief, Acquire("other", b"", "brief")])))
 
     async def has_expired() -> bool:

@@ -17,7 +17,7 @@ from catalog.features.services.values import (
     ServiceAddress,
     Weights,
 )
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http import to_json
 
@@ -119,7 +119,7 @@ def test_a_key():
 
 def test_a_session():
     """The lock delay is in nanoseconds, the TTL a text; no service checks are null."""
-    one = Session("s", "n1", ttl=90.0, lock_delay=1.5, service_checks=("c",))
+    one = SessionRecord("s", "n1", ttl=90.0, lock_delay=1.5, service_checks=("c",))
 
     assert {
         "ID": "s",
@@ -133,7 +133,7 @@ def test_a_session():
         "CreateIndex": 0,
         "ModifyIndex": 0,
     } == to_json.session(one)
-    assert to_json.session(Session("s", "n1"))["ServiceChecks"] is None
+    assert to_json.session(SessionRecord("s", "n1"))["ServiceChecks"] is None
 
 
 def test_a_health_entry():

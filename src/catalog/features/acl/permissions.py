@@ -70,7 +70,7 @@ class Permissions:
 
     @cached_property
     def fingerprint(self) -> int:
-        """A checksum of the rules that are in force."""
+        """A checksum of the rules that are active."""
         rules = sorted(str(one.rule) for one in (*self._exact.values(), *self._prefixes.values()))
         return int.from_bytes(sha256(repr(rules).encode()).digest()[:7])
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.sessions.table import SESSION_TABLE
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.store.content import BaseTable, Content
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ LOCK_DELAYS: Final = BaseTable("lock-delays", int, "", LockDelays)
 
 
 @LOCK_DELAYS.on_change_of(SESSION_TABLE)
-def _give_up_keys(db: Store, old: Session | None, new: Session | None) -> None:
+def _give_up_keys(db: Store, old: SessionRecord | None, new: SessionRecord | None) -> None:
     """Release or delete the keys of a session that has ended."""
     if old is None or new is not None:
         return

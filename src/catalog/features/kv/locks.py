@@ -52,7 +52,7 @@ from catalog.features.sessions.table import (
     DestroySession,
     RenewSession,
 )
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.request import Ask, Consistency
 from catalog.store.command import Applied, Refused
 from catalog.store.query import Query
@@ -143,7 +143,7 @@ class Lease:
 class LiveSession(Lease):
     """A session that is renewed as long as its block runs; made by `Catalog.session`."""
 
-    def __init__(self, client: ClientContext, session: Session, *, ttl: float) -> None:
+    def __init__(self, client: ClientContext, session: SessionRecord, *, ttl: float) -> None:
         super().__init__(client)
         self.session = session
         self._ttl = ttl
@@ -251,7 +251,7 @@ class LiveSession(Lease):
 
 
 @asynccontextmanager
-async def open_session(client: ClientContext, wanted: Session) -> AsyncIterator[LiveSession]:
+async def open_session(client: ClientContext, wanted: SessionRecord) -> AsyncIterator[LiveSession]:
     """Keep a session alive during the block.
 
     Args:

@@ -14,7 +14,7 @@ from catalog.features.sessions.table import (
     RenewSession,
     Sessions,
 )
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.node.feature import Feature
 
 SESSIONS: Final[Feature] = Feature(
@@ -35,6 +35,6 @@ __all__ = [
     "DestroySession",
     "GetSession",
     "RenewSession",
-    "Session",
+    "SessionRecord",
     "Sessions",
 ]

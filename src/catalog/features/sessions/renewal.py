@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from catalog.features.sessions.table import SESSION_TABLE, RenewSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.node.part import Part
 from catalog.rpc.request import answers
 
@@ -20,7 +20,7 @@ class Renewal(Part):
         self._server = server
 
     @answers(RenewSession)
-    async def renew(self, request: RenewSession) -> Session | None:
+    async def renew(self, request: RenewSession) -> SessionRecord | None:
         """Keep a session alive for another TTL; `None`: it is unknown or has expired."""
         is_renewed = await self._server.expiry.renew(SESSION_TABLE, request.session)
         return self._server.db[SESSION_TABLE].get(request.session) if is_renewed else None

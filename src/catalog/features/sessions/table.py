@@ -18,7 +18,7 @@ from catalog.features.services.commands import require_node, unknown_check
 from catalog.features.services.records import own_checks
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.limits import check_name, check_optional_name
 from catalog.rpc.needs import FILTERED, WRITE, Need
 from catalog.rpc.request import Answerer, Request, request
@@ -45,7 +45,7 @@ def _check_key(node: str, check_id: str) -> str:
 
 SESSION_TABLE: Final = Table(
     "sessions",
-    Session,
+    SessionRecord,
     "id",
     {
         "node": lambda session: [session.node.lower()],
@@ -100,7 +100,7 @@ def _needs_to_change(db: Store, session_id: str) -> tuple[Need, ...]:
 class CreateSession(Command[None]):
     """Create a session. Its node and checks must exist, and no check may be critical."""
 
-    session: Session = field(validator=instance_of(Session))
+    session: SessionRecord = field(validator=instance_of(SessionRecord))
 
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
@@ -146,12 +146,12 @@ class DestroySession(Command[None]):
 
 @request(needs=FILTERED)
 @frozen
-class Sessions(Query[tuple[Session, ...]]):
+class Sessions(Query[tuple[SessionRecord, ...]]):
     """Return all sessions, or those of one node."""
 
     node: str = field(default="", validator=check_optional_name)
 
-    def run(self, db: Store) -> tuple[Session, ...]:
+    def run(self, db: Store) -> tuple[SessionRecord, ...]:
         """See `Query.run`."""
         table = db[SESSION_TABLE]
         return table.where("node", self.node.lower()) if self.node else table.all()
@@ -159,19 +159,19 @@ class Sessions(Query[tuple[Session, ...]]):
 
 @request(needs=FILTERED)
 @frozen
-class GetSession(Query[Session | None]):
+class GetSession(Query[SessionRecord | None]):
     """Return a session."""
 
     session: str = field(validator=check_name)
 
-    def run(self, db: Store) -> Session | None:
+    def run(self, db: Store) -> SessionRecord | None:
         """See `Query.run`."""
         return db[SESSION_TABLE].get(self.session)
 
 
 @request(Answerer.LEADER, needs=lambda renew, node: _needs_to_change(node.db, renew.session))
 @frozen
-class RenewSession(Request[Session | None]):
+class RenewSession(Request[SessionRecord | None]):
     """Keep a session alive for another TTL; `None`: the session has ended.
 
     Only the leader can answer, because it counts the time.

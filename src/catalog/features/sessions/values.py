@@ -41,7 +41,7 @@ class Behaviour(enum.Enum):
 
 
 @frozen
-class Session:
+class SessionRecord:
     """A session. It ends with its node, with one of its checks, or with its TTL."""
 
     id: str = field(validator=check_name)
@@ -66,6 +66,6 @@ class Session:
         """The IDs of all checks on which the session depends."""
         return (*self.node_checks, *self.service_checks)
 
-    def visible_to(self, caller: Caller) -> Session | None:
+    def visible_to(self, caller: Caller) -> SessionRecord | None:
         """See `Caller.visible`."""
         return self if caller.may_read("session", self.node) else None

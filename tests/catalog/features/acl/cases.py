@@ -104,7 +104,7 @@ from catalog.features.sessions.table import (
     RenewSession,
     Sessions,
 )
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.store.leases import RenewRow
@@ -131,7 +131,7 @@ NODE = Node("node-x", "10.7.0.1")
 SERVICE = Service("sv-a", "one", port=1, tags=["tag-of-a"], meta={"m": "instance-one"})
 CHECK = CheckState("own", Status.PASSING, "output-of-one")
 PLACE = Coordinate("node-x", (0.0,) * 8)
-SESSION = Session(ID, "node-x", "name-of-session", Behaviour.RELEASE, None, 0, ())
+SESSION = SessionRecord(ID, "node-x", "name-of-session", Behaviour.RELEASE, None, 0, ())
 LOCAL = Service("sv-local", "mine", checks=[TtlCheck(600, id="ttl", notes="note-of-ttl")])
 DATA: list[Command[Any]] = [
     *(PutKey(key, f"value{number}".encode()) for number, key in enumerate(NAMES["key"])),

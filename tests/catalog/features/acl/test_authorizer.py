@@ -30,7 +30,7 @@ from catalog.features.local.requests import Deregister, LocalServices, Register
 from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Service
 from catalog.features.sessions.table import CreateSession, DestroySession, Sessions
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.command import Refusal
 from catalog.store.snapshot_requests import OpenSnapshot
 from catalog.store.transactions import Batch, Transaction
@@ -189,7 +189,7 @@ async def test_write_access_to_a_node_allows_removing_its_services(agent, make_t
 
 async def test_a_session_belongs_to_its_node(agent, make_token):
     """Session permissions for another node allow neither creating nor ending it."""
-    session = Session(str(uuid4()), "n1")
+    session = SessionRecord(str(uuid4()), "n1")
     secret = await make_token(agent, {"session": {"n2": {"policy": "write"}}})
     with pytest.raises(PermissionDenied):
         await agent.ask(Write(CreateSession(session), acl_token=secret))

@@ -23,7 +23,7 @@ from catalog.features.local.registrar import Registrar
 from catalog.features.local.registrations import LocalState
 from catalog.features.local.requests import Deregister, Hold, LocalServices, Register
 from catalog.features.local.tokens import TokenWriter
-from catalog.store.replica import Replica
+from catalog.store.replica import StoreReplica
 from catalog.testing import open_cluster
 
 ROOT, AGENT = "root", "agent"
@@ -202,7 +202,7 @@ async def test_a_server_that_has_not_caught_up_reports_no_permissions(
     autojump_clock, cluster, monkeypatch
 ):
     """An agent would replace those that it knows by the ones of an empty replica."""
-    monkeypatch.setattr(Replica, "age", inf)
+    monkeypatch.setattr(StoreReplica, "age", inf)
     with pytest.raises(Unavailable):
         await cluster.nodes["s1"].ask(ResolveToken())
 

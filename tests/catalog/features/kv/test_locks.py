@@ -34,14 +34,14 @@ from catalog.features.sessions.table import (
     CreateSession,
     DestroySession,
 )
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.store.command import Applied, Refusal
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 
-A = Session("a", "n1", lock_delay=15)
-B = Session("b", "n2", lock_delay=0)
+A = SessionRecord("a", "n1", lock_delay=15)
+B = SessionRecord("b", "n2", lock_delay=0)
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_without_a_delay_the_lock_is_free_at_once(held: Registry, write: Write) 
 
 def test_a_session_may_take_its_keys_along(held: Registry, write: Write) -> None:
     """With `DELETE` its keys are deleted. The lock-delay applies, and tokens keep growing."""
-    write(held, CreateSession(Session("d", "n2", behaviour=Behaviour.DELETE, lock_delay=1)))
+    write(held, CreateSession(SessionRecord("d", "n2", behaviour=Behaviour.DELETE, lock_delay=1)))
     write(held, Acquire("mine", b"", "d"), DestroySession("d"), stamp=2000)
     assert held.get("mine") is None
 
@@ -170,15 +170,17 @@ def test_a_session_needs_its_node_and_its_checks(held: Registry, write: Write) -
     """They must exist and not be critical, and the session's ID must be new."""
     write(held, RegisterCheck("n1", CheckState("bad", Status.CRITICAL)))
     for session, expected in (
-        (Session("x", "n9"), UNKNOWN_NODE),
-        (Session("x", "n1", service_checks=["none"]), UNKNOWN_CHECK),
-        (Session("x", "n1", node_checks=["bad"]), CHECK_CRITICAL),
-        (Session("a", "n1"), Refusal.ID_TAKEN),
+        (SessionRecord("x", "n9"), UNKNOWN_NODE),
+        (SessionRecord("x", "n1", service_checks=["none"]), UNKNOWN_CHECK),
+        (SessionRecord("x", "n1", node_checks=["bad"]), CHECK_CRITICAL),
+        (SessionRecord("a", "n1"), Refusal.ID_TAKEN),
     ):
         assert expected is refusal(write, held, CreateSession(session))
 
     write(held, SetCheck("n1", "bad", Status.PASSING))
-    assert refusal(write, held, CreateSession(Session("x", "n1", node_checks=["bad"]))) is None
+    assert (
+        refusal(write, held, CreateSession(SessionRecord("x", "n1", node_checks=["bad"]))) is None
+    )
 
 
 def test_a_deleted_lock_has_no_holder(held: Registry, write: Write) -> None:

@@ -15,7 +15,7 @@ from catalog.features.kv.table import KEY_TABLE, TOMBSTONE_MS, TOMBSTONES_MAX, K
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.commands import RegisterNode
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.command import Command, Refusal
 from catalog.store.topics import KEY, PREFIX
 from tests.catalog.stores import Registry, commit, registry_of, tables_of, undone, write
@@ -41,7 +41,7 @@ def entry(table: KeyTable, index: int, *commands: Command[Any], stamp: int = 0) 
 def with_session() -> KeyTable:
     """Return a table without keys, whose store has the session "s"."""
     registry = Registry()
-    session = Session("s", "n", node_checks=(), lock_delay=0)
+    session = SessionRecord("s", "n", node_checks=(), lock_delay=0)
     write(registry, RegisterNode(Node("n", "h")), CreateSession(session))
     return registry[KEY_TABLE]
 

@@ -6,7 +6,7 @@ import trio
 
 from catalog import STANDARD
 from catalog.features.sessions.table import CreateSession, Sessions
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.testing import open_cluster
 
 
@@ -16,7 +16,7 @@ async def test_sessions_that_come_one_right_after_the_other_all_expire(autojump_
         node = await cluster.leader()
         await trio.sleep(1)
         for name in ("first", "second"):
-            await node.do(CreateSession(Session(name, node.name, ttl=10.0, node_checks=())))
+            await node.do(CreateSession(SessionRecord(name, node.name, ttl=10.0, node_checks=())))
             await trio.sleep(0.05)
         assert 2 == len(await node.read(Sessions()))
 

@@ -12,7 +12,7 @@ from catalog.features.services.commands import (
     SetCheck,
 )
 from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from tests.catalog.stores import Registry, tables_of, undone, write
 
 WEB = Service("web", checks=[TtlCheck(5, id="web", status=Status.PASSING)])
@@ -24,7 +24,10 @@ def full(registry: Registry) -> Registry:
     for node in ("n1", "n2"):
         write(registry, RegisterNode(Node(node, "h")), RegisterService(node, WEB))
     for name, node in (("a", "n1"), ("b", "n1"), ("c", "n2")):
-        write(registry, CreateSession(Session(name, node, node_checks=(), service_checks=["web"])))
+        write(
+            registry,
+            CreateSession(SessionRecord(name, node, node_checks=(), service_checks=["web"])),
+        )
     return registry
 
 
@@ -74,7 +77,9 @@ def test_removing_nothing_changes_nothing(full: Registry) -> None:
 def test_a_rollback_restores_the_table(full: Registry) -> None:
     """An ended session returns with its dependencies, and a new one disappears."""
     before = tables_of(full)
-    write(full, undone(DestroySession("a"), CreateSession(Session("d", "n2", node_checks=()))))
+    write(
+        full, undone(DestroySession("a"), CreateSession(SessionRecord("d", "n2", node_checks=())))
+    )
 
     assert before == tables_of(full)
     write(full, SetCheck("n1", "web", Status.CRITICAL))

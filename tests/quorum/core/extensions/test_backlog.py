@@ -6,7 +6,7 @@ from random import Random
 
 from quorum import Config
 from quorum.core.effects import Refusal, Refuse
-from quorum.core.events import Applied, Persisted, Proposed, Received, Recovered
+from quorum.core.events import EntriesApplied, Persisted, Proposed, Received, Recovered
 from quorum.core.messages import AppendEntries, Members, SnapshotMark
 from quorum.core.raft import Raft
 from tests.quorum.machine.test_sessions import entries_of
@@ -38,7 +38,7 @@ def test_a_leader_refuses_commands_while_its_machine_is_far_behind():
         return Refusal.OVERLOADED in [each.reason for each in effects if type(each) is Refuse]
 
     assert [False, False, False, True] == [is_refused() for _ in range(4)]
-    step(raft, Applied(raft.statistics().commit - 2), 10.0)
+    step(raft, EntriesApplied(raft.statistics().commit - 2), 10.0)
     assert [False, True] == [is_refused() for _ in range(2)]
 
 
@@ -61,5 +61,5 @@ def test_a_follower_takes_no_entries_while_its_machine_is_far_behind():
         return raft.statistics().last_index
 
     assert [1, 2, 3, 3] == [send_next() for _ in range(4)]
-    step(raft, Applied(1))
+    step(raft, EntriesApplied(1))
     assert [4, 4] == [send_next() for _ in range(2)]

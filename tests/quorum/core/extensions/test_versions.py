@@ -101,7 +101,7 @@ def test_an_upgrade_needs_the_version_of_every_server(make_versioned):
 
 
 def test_any_server_can_be_asked_but_never_for_an_earlier_version(make_versioned):
-    """The leader decides. To ask for the version in force again does no harm."""
+    """The leader decides. To ask for the active version again does no harm."""
     group = make_versioned(a=3, b=3, c=3)
     upgrade(group, "b", 3)
     group.settle()

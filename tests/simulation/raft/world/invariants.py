@@ -161,7 +161,7 @@ class Invariants:
                 if mark.index > self.commit or self.committed[mark.index][0] != mark.term:
                     raise Violation("Snapshot", f"{name} restores what was never committed, {mark}")
                 view.applying = mark.index
-                self.counts["snapshot in force"] += 1
+                self.counts["active snapshot"] += 1
             case Report("entries_lost", text):
                 raise Violation("Acknowledgement", f"{name} {text}")
             case Snapshot(mark) if mark.index != self.views[name].applying:

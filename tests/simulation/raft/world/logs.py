@@ -64,7 +64,7 @@ class Log:
 
     @property
     def members(self) -> tuple[Index, Members]:
-        """The configuration in force, and the index of its entry: the newest one (§6)."""
+        """The active configuration, and the index of its entry: the newest one (§6)."""
         return self.configurations[-1]
 
     def at(self, index: Index) -> tuple[Term, Chain] | None:

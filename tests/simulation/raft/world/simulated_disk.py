@@ -139,7 +139,7 @@ class SimulatedDisk:
                     self._keep_from(order.first, order.base_term, keep=True)
 
     def _make_current(self, mark: SnapshotMark) -> None:
-        assert mark.index in self.snapshots, "a snapshot is saved before it comes into force"
+        assert mark.index in self.snapshots, "a snapshot is saved before it becomes active"
         self.mark = mark
         for index in [index for index in self.snapshots if index < mark.index]:
             del self.snapshots[index]

@@ -35,8 +35,8 @@ from quorum.core.effects import (
     Trim,
 )
 from quorum.core.events import (
-    Applied,
     Compacted,
+    EntriesApplied,
     Event,
     PeerStopped,
     Persisted,
@@ -365,7 +365,7 @@ class World:
             case Apply(entries):
                 self._apply(node, entries)
                 node.applied = entries.last
-                self.post(node, Applied(node.applied))
+                self.post(node, EntriesApplied(node.applied))
             case Snapshot(mark):
                 self._take(node, mark, node.machine.snapshot())
             case (Restore(mark), data):
@@ -375,7 +375,7 @@ class World:
                 restore_bytes(node.machine, data)
                 node.applied = mark.index
                 self.clients.restored(node.id, mark.index)
-                self.post(node, Applied(mark.index))
+                self.post(node, EntriesApplied(mark.index))
         node.tasks.popleft()
         if node.tasks:
             self.after(self.spread(self.pace.apply), self._work, node, node=node)

@@ -13,7 +13,7 @@ from catalog import Feature
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.write import Write
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
@@ -95,7 +95,7 @@ class WanWorkload:
         await catalog.get("any")
 
     async def _lock(self, catalog: Catalog, name: str, node: str) -> None:
-        await catalog.ask(Write(CreateSession(Session(name, node, lock_delay=0.0))))
+        await catalog.ask(Write(CreateSession(SessionRecord(name, node, lock_delay=0.0))))
         await catalog.acquire("any/" + name, name)
         await catalog.destroy_session(name)
 

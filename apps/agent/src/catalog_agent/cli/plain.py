@@ -7,7 +7,7 @@ from typing import Any
 from catalog.cluster.requests import Member
 from catalog.features.kv.values import KeyChange, KeyValue
 from catalog.features.services.values import Change, CheckState, Instance, NodeCheck, NodeView
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog_agent.features.events.requests import Event
 
 
@@ -90,7 +90,7 @@ def key_change(value: KeyChange) -> dict[str, Any]:
     return {"kind": kind, "index": value.index, "key": value.key, "entry": entry}
 
 
-def session(value: Session) -> dict[str, Any]:
+def session(value: SessionRecord) -> dict[str, Any]:
     """Return a session; durations in seconds."""
     return {
         "id": value.id,

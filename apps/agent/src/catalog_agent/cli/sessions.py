@@ -6,7 +6,7 @@ from cyclopts import App
 
 from catalog.cluster.requests import Info
 from catalog.features.sessions.table import GetSession, RenewSession
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table
@@ -81,18 +81,18 @@ async def destroy(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
     via.show({"id": id, "index": index}, f"session {id} has ended, as of index {index}")
 
 
-def _existing(id: str, found: Session | None) -> Session:
+def _existing(id: str, found: SessionRecord | None) -> SessionRecord:
     if found is None:
         raise Failure(f"there is no session {id!r}: it has ended")
     return found
 
 
-def _show(via: Anywhere, *sessions: Session) -> None:
+def _show(via: Anywhere, *sessions: SessionRecord) -> None:
     rows = [_row(one) for one in sessions]
     via.show([plain.session(one) for one in sessions], Table(HEADER, rows, "no sessions"))
 
 
-def _row(one: Session) -> tuple[object, ...]:
+def _row(one: SessionRecord) -> tuple[object, ...]:
     ttl = "-" if one.ttl is None else f"{one.ttl:g} s"
     delay = f"{one.lock_delay:g} s"
     name = one.name or "-"

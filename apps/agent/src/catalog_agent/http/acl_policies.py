@@ -24,7 +24,7 @@ from catalog_agent.http.acl_json import (
 )
 from catalog_agent.http.acl_tokens import change, id_of
 from catalog_agent.http.bodies import Fields, read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read
 from catalog_agent.http.responses import Response
@@ -32,26 +32,26 @@ from catalog_agent.http.responses import Response
 # Policies.
 
 
-async def policies(call: Call) -> Response:
+async def policies(call: HttpRequest) -> Response:
     """Return all policies without their rules."""
     found, headers = await read(call, Policies())
     listed = [policy_json(one, rules=False) for one in found]
     return call.json(listed, headers=headers)
 
 
-async def policy(call: Call) -> Response:
+async def policy(call: HttpRequest) -> Response:
     """Return a policy by its ID or name."""
     return await _policy(call, _id_or_name(call))
 
 
-async def _policy(call: Call, wanted: str) -> Response:
+async def _policy(call: HttpRequest, wanted: str) -> Response:
     found, headers = await read(call, Policies(wanted))
     if not found:
         raise HttpError(404, f"Requested policy does not exist: {wanted}")
     return call.json(policy_json(found[0]), headers=headers)
 
 
-async def create_policy(call: Call) -> Response:
+async def create_policy(call: HttpRequest) -> Response:
     """Create a policy."""
     fields = await read_fields(call)
     if fields.text("ID"):
@@ -59,14 +59,14 @@ async def create_policy(call: Call) -> Response:
     return await _set_policy(call, str(uuid.uuid4()), fields, cas=0)
 
 
-async def update_policy(call: Call) -> Response:
+async def update_policy(call: HttpRequest) -> Response:
     """Replace a policy."""
     await _policy(call, id_of(call))  # it must exist
     return await _set_policy(call, id_of(call), await read_fields(call))
 
 
 async def _set_policy(
-    call: Call, policy_id: str, fields: Fields, *, cas: int | None = None
+    call: HttpRequest, policy_id: str, fields: Fields, *, cas: int | None = None
 ) -> Response:
     def parse() -> Policy:
         return Policy(
@@ -82,7 +82,7 @@ async def _set_policy(
     return await _policy(call, new.id)
 
 
-async def delete_policy(call: Call) -> Response:
+async def delete_policy(call: HttpRequest) -> Response:
     """Delete a policy."""
     await change(call, DeletePolicy(id_of(call)))
     return call.json(True)
@@ -91,19 +91,19 @@ async def delete_policy(call: Call) -> Response:
 # Roles.
 
 
-async def roles(call: Call) -> Response:
+async def roles(call: HttpRequest) -> Response:
     """Return all roles."""
     found, headers = await read(call, Roles())
     names = {one.id: one.name for one in (await call.ask(Policies())).value}
     return call.json([role_json(one, names) for one in found], headers=headers)
 
 
-async def role(call: Call) -> Response:
+async def role(call: HttpRequest) -> Response:
     """Return a role by its ID or name."""
     return await _role(call, _id_or_name(call))
 
 
-async def _role(call: Call, wanted: str) -> Response:
+async def _role(call: HttpRequest, wanted: str) -> Response:
     found, headers = await read(call, Roles(wanted))
     if not found:
         raise HttpError(404, f"Requested role does not exist: {wanted}")
@@ -111,19 +111,19 @@ async def _role(call: Call, wanted: str) -> Response:
     return call.json(role_json(found[0], names), headers=headers)
 
 
-async def create_role(call: Call) -> Response:
+async def create_role(call: HttpRequest) -> Response:
     """Create a role."""
     return await _set_role(call, str(uuid.uuid4()), cas=0)
 
 
-async def update_role(call: Call) -> Response:
+async def update_role(call: HttpRequest) -> Response:
     """Replace a role."""
     role_id = id_of(call)
     await _role(call, role_id)  # it must exist
     return await _set_role(call, role_id)
 
 
-async def _set_role(call: Call, role_id: str, *, cas: int | None = None) -> Response:
+async def _set_role(call: HttpRequest, role_id: str, *, cas: int | None = None) -> Response:
     fields = await read_fields(call)
     new = AccessRole(
         role_id,
@@ -136,7 +136,7 @@ async def _set_role(call: Call, role_id: str, *, cas: int | None = None) -> Resp
     return await _role(call, new.id)
 
 
-async def delete_role(call: Call) -> Response:
+async def delete_role(call: HttpRequest) -> Response:
     """Delete a role."""
     await change(call, DeleteRole(id_of(call)))
     return call.json(True)
@@ -145,25 +145,25 @@ async def delete_role(call: Call) -> Response:
 # Templates.
 
 
-async def templates(call: Call) -> Response:
+async def templates(call: HttpRequest) -> Response:
     """Return the policies that stand for identities, by name."""
     await call.ask(Policies())  # it takes the same permission
     return call.json({name: template_json(name) for name in TEMPLATES})
 
 
-async def template(call: Call) -> Response:
+async def template(call: HttpRequest) -> Response:
     """Return one policy template."""
     await call.ask(Policies())
     return call.json(template_json(call.part("name", missing="Missing template name")))
 
 
-async def preview(call: Call) -> Response:
+async def preview(call: HttpRequest) -> Response:
     """Return the policy that a template makes for a name."""
     await call.ask(Policies())
     name = (await read_fields(call)).text("Name")
     return call.json(preview_json(call.part("name", missing="Missing template name"), name))
 
 
-def _id_or_name(call: Call) -> str:
+def _id_or_name(call: HttpRequest) -> str:
     named = "name" in call.parts
     return call.part("name", missing="Missing name") if named else id_of(call)

@@ -39,7 +39,7 @@ from catalog_agent.http.acl_json import (
     token_json,
 )
 from catalog_agent.http.bodies import Fields, read_fields, read_list
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read
 from catalog_agent.http.responses import Response, read_headers
@@ -60,7 +60,7 @@ AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
 # Tokens.
 
 
-async def bootstrap(call: Call) -> Response:
+async def bootstrap(call: HttpRequest) -> Response:
     """Create the first token."""
     secret = (await read_fields(call)).text("BootstrapSecret")
     created = await call.ask(Bootstrap(secret and _uuid(secret, "BootstrapSecret")))
@@ -70,7 +70,7 @@ async def bootstrap(call: Call) -> Response:
     return call.json(_resolved_json(resolved))
 
 
-async def tokens(call: Call) -> Response:
+async def tokens(call: HttpRequest) -> Response:
     """Return all tokens, or those with a policy, a role or a service identity."""
     given = [name for name in FILTERS if call.text(name)]
     if len(given) > 1:
@@ -96,7 +96,7 @@ def _has(one: Token, kind: str, wanted: str) -> bool:
             return False  # there are no logins
 
 
-async def self_(call: Call) -> Response:
+async def self_(call: HttpRequest) -> Response:
     """Return the token with which the request is made."""
     resolved = await call.ask(ResolveToken(valid_in=EVERYWHERE))
     index = resolved.token.modify_index
@@ -104,7 +104,7 @@ async def self_(call: Call) -> Response:
     return call.json(_resolved_json(resolved), headers=headers)
 
 
-async def token(call: Call) -> Response:
+async def token(call: HttpRequest) -> Response:
     """Return a token; `?expanded`: with the rules of all its policies."""
     _, headers = await read(call, Tokens(id_of(call)))  # waits, if this is a blocking query
     resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
@@ -119,7 +119,7 @@ async def token(call: Call) -> Response:
     return call.json(body, headers=headers)
 
 
-async def create_token(call: Call) -> Response:
+async def create_token(call: HttpRequest) -> Response:
     """Create a token; IDs that the client does not choose are random."""
     fields = await read_fields(call)
     secret = fields.text("SecretID") or str(uuid.uuid4())
@@ -133,7 +133,7 @@ async def create_token(call: Call) -> Response:
     return await _set_token(call, _linked(new, fields), cas=0)
 
 
-async def update_token(call: Call) -> Response:
+async def update_token(call: HttpRequest) -> Response:
     """Replace the description and the links of a token."""
     accessor, fields = id_of(call), await read_fields(call)
     old = (await call.ask(ResolveToken(accessor))).token
@@ -145,7 +145,7 @@ async def update_token(call: Call) -> Response:
     return await _set_token(call, _linked(old, fields))
 
 
-async def clone(call: Call) -> Response:
+async def clone(call: HttpRequest) -> Response:
     """Create a token with the links of another one."""
     resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
     old, existing = resolved.token, _names(resolved)
@@ -161,7 +161,7 @@ async def clone(call: Call) -> Response:
     return await _set_token(call, new, cas=0)
 
 
-async def _set_token(call: Call, new: Token, *, cas: int | None = None) -> Response:
+async def _set_token(call: HttpRequest, new: Token, *, cas: int | None = None) -> Response:
     await change(call, SetToken(new, cas=cas))
     return call.json(_resolved_json(await call.ask(ResolveToken(new.accessor, EVERYWHERE))))
 
@@ -194,7 +194,7 @@ def _expiry(fields: Fields) -> float | None:
     return time.time() + ttl
 
 
-async def delete_token(call: Call) -> Response:
+async def delete_token(call: HttpRequest) -> Response:
     """Delete a token, but not the one with which the request is made."""
     await change(call, DeleteToken(id_of(call)))
     return call.json(True)
@@ -213,7 +213,7 @@ def _names(resolved: ResolvedToken) -> dict[str, str]:
 # Others.
 
 
-async def replication(call: Call) -> Response:
+async def replication(call: HttpRequest) -> Response:
     """Say that nothing is replicated: other data centres ask the primary one."""
     await call.ask(ResolveToken())  # fails if access control is disabled
     return call.json(
@@ -232,13 +232,13 @@ async def replication(call: Call) -> Response:
     )
 
 
-async def login(call: Call) -> NoReturn:
+async def login(call: HttpRequest) -> NoReturn:
     """Refuse logins, auth methods and binding rules, which do not exist here."""
     await call.ask(ResolveToken())
     raise HttpError(501, "auth methods are not supported: create a token, or a role")
 
 
-async def authorize(call: Call) -> Response:
+async def authorize(call: HttpRequest) -> Response:
     """Return for each question whether the token may do it."""
     asked = await read_list(call, "Request")
     questions = tuple(
@@ -259,7 +259,7 @@ async def authorize(call: Call) -> Response:
     )
 
 
-async def set_agent_token(call: Call) -> Response:
+async def set_agent_token(call: HttpRequest) -> Response:
     """Give the agent a token of its own."""
     name = call.part("kind", missing="Missing token name")
     kind = AGENT_TOKENS.get(name)
@@ -269,7 +269,7 @@ async def set_agent_token(call: Call) -> Response:
     return Response()
 
 
-async def change(call: Call, command: AccessCommand) -> None:
+async def change(call: HttpRequest, command: AccessCommand) -> None:
     """Change a token, a policy or a role; raise `HttpError` if that is refused."""
     applied = await call.ask(ChangeAccess(command))
     if not applied.ok:
@@ -278,7 +278,7 @@ async def change(call: Call, command: AccessCommand) -> None:
         raise HttpError(404 if missing else 400, applied.detail)
 
 
-def id_of(call: Call) -> str:
+def id_of(call: HttpRequest) -> str:
     """Return the ID in the path. An invalid UUID gives status 500, as in Consul."""
     return _uuid(call.part("id", missing="Missing ID"), "ID")
 

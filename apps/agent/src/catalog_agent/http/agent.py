@@ -28,7 +28,7 @@ from catalog.features.services.checks import Status
 from catalog.features.services.values import Service
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog_agent.http.bodies import read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_of, service_of
 from catalog_agent.http.options import parse_bool
@@ -46,18 +46,18 @@ UPDATES: Final = {status.value: status for status in Status}
 # Services.
 
 
-async def services(call: Call) -> Response:
+async def services(call: HttpRequest) -> Response:
     """Return the agent's services by ID."""
     passes = filter_of(call, SERVICE_FIELDS)
     found = [_service_json(call, one) for one in await call.ask(LocalServices())]
     return call.json({one["ID"]: one for one in filter(passes, found)})
 
 
-def _service_json(call: Call, one: Service) -> Json:
+def _service_json(call: HttpRequest, one: Service) -> Json:
     return service(one, agent=True) | {"Datacenter": call.site.datacenter}
 
 
-async def one_service(call: Call) -> Response:
+async def one_service(call: HttpRequest) -> Response:
     """Return one of the agent's services, as soon as its hash differs from `?hash`."""
     ends = trio.current_time() + call.options.wait
     found = await _service(call)
@@ -71,7 +71,7 @@ async def one_service(call: Call) -> Response:
     )
 
 
-def _hashed(call: Call, one: Service) -> tuple[Json, str]:
+def _hashed(call: HttpRequest, one: Service) -> tuple[Json, str]:
     """Return a service as JSON, and a hash of that."""
     body = _service_json(call, one)
     data = json.dumps(body, sort_keys=True, ensure_ascii=True).encode()
@@ -79,7 +79,7 @@ def _hashed(call: Call, one: Service) -> tuple[Json, str]:
 
 
 async def _service(
-    call: Call, *, unlike: Service | None = None, wait: float = INTERVAL_SECONDS_MIN
+    call: HttpRequest, *, unlike: Service | None = None, wait: float = INTERVAL_SECONDS_MIN
 ) -> Service:
     service_id = call.part("service", missing=MISSING_SERVICE)
     found = await call.ask(LocalService(service_id, unlike, wait))
@@ -88,7 +88,7 @@ async def _service(
     return found
 
 
-async def register_service(call: Call) -> Response:
+async def register_service(call: HttpRequest) -> Response:
     """Register a service with its checks."""
     new = service_of(await read_fields(call))
     replace = call.flag("replace-existing-checks")
@@ -111,23 +111,23 @@ def _with_checks_of(old: Service | None, new: Service) -> Service:
     return evolve(new, checks=[evolve(one, id=check_id) for check_id, one in checks.items()])
 
 
-async def deregister_service(call: Call) -> Response:
+async def deregister_service(call: HttpRequest) -> Response:
     """Remove a service with its checks."""
     await call.ask(Deregister(call.part("service", missing=MISSING_SERVICE)))
     return Response()
 
 
-async def maintain_service(call: Call) -> Response:
+async def maintain_service(call: HttpRequest) -> Response:
     """Enable or disable the maintenance mode of a service."""
     return await _maintain(call, call.part("service", missing=MISSING_SERVICE))
 
 
-async def maintain_node(call: Call) -> Response:
+async def maintain_node(call: HttpRequest) -> Response:
     """Enable or disable the maintenance mode of the node."""
     return await _maintain(call, "")
 
 
-async def _maintain(call: Call, service_id: str) -> Response:
+async def _maintain(call: HttpRequest, service_id: str) -> Response:
     enable = call.text("enable")
     if not enable:
         raise HttpError(400, "Missing value for enable")
@@ -139,18 +139,18 @@ async def _maintain(call: Call, service_id: str) -> Response:
 # Checks.
 
 
-async def checks(call: Call) -> Response:
+async def checks(call: HttpRequest) -> Response:
     """Return the agent's checks by ID, except `serfHealth`."""
     passes = filter_of(call, CHECK_FIELDS)
     found = [_check_json(call, one) for one in await call.ask(LocalChecks())]
     return call.json({one["CheckID"]: one for one in filter(passes, found)})
 
 
-def _check_json(call: Call, one: LocalCheck) -> Json:
+def _check_json(call: HttpRequest, one: LocalCheck) -> Json:
     return check(one.state, call.site.name, one.service, one.definition)
 
 
-async def register_check(call: Call) -> Response:
+async def register_check(call: HttpRequest) -> Response:
     """Register a check of the node, or of one of the agent's services."""
     fields = await read_fields(call)
     name = fields.text("Name")
@@ -163,28 +163,28 @@ async def register_check(call: Call) -> Response:
     return Response()
 
 
-async def deregister_check(call: Call) -> Response:
+async def deregister_check(call: HttpRequest) -> Response:
     """Remove a check."""
     await call.ask(DeregisterLocalCheck(call.part("check", missing=MISSING_CHECK)))
     return Response()
 
 
-async def pass_(call: Call) -> Response:
+async def pass_(call: HttpRequest) -> Response:
     """Set a TTL check to passing."""
     return await _report(call, Status.PASSING, call.text("note"))
 
 
-async def warn(call: Call) -> Response:
+async def warn(call: HttpRequest) -> Response:
     """Set a TTL check to warning."""
     return await _report(call, Status.WARNING, call.text("note"))
 
 
-async def fail(call: Call) -> Response:
+async def fail(call: HttpRequest) -> Response:
     """Set a TTL check to critical."""
     return await _report(call, Status.CRITICAL, call.text("note"))
 
 
-async def update(call: Call) -> Response:
+async def update(call: HttpRequest) -> Response:
     """Set a TTL check to the status in the body."""
     fields = await read_fields(call)
     status = UPDATES.get(fields.text("Status"))
@@ -193,7 +193,7 @@ async def update(call: Call) -> Response:
     return await _report(call, status, fields.text("Output"))
 
 
-async def _report(call: Call, status: Status, note: str) -> Response:
+async def _report(call: HttpRequest, status: Status, note: str) -> Response:
     check_id = call.part("check", missing=MISSING_CHECK)
     try:
         await call.ask(Report(check_id, status, note))
@@ -207,7 +207,7 @@ async def _report(call: Call, status: Status, note: str) -> Response:
 # Health of services, for load balancers that only look at the status of the response.
 
 
-async def health_by_id(call: Call) -> Response:
+async def health_by_id(call: HttpRequest) -> Response:
     """Return the health of one service, also as the status of the response."""
     service_id = call.part("service", missing=MISSING_SERVICE)
     found = await call.ask(LocalService(service_id))
@@ -219,7 +219,7 @@ async def health_by_id(call: Call) -> Response:
     return _text_or_json(call, HEALTH_STATUS[status], status, entry)
 
 
-async def health_by_name(call: Call) -> Response:
+async def health_by_name(call: HttpRequest) -> Response:
     """Return the health of all services of one name; the worst decides the status."""
     name = call.part("service", missing="Missing service name")
     found = [one for one in await call.ask(LocalServices()) if one.name == name]
@@ -230,14 +230,14 @@ async def health_by_name(call: Call) -> Response:
     return _text_or_json(call, HEALTH_STATUS[status], status, entries)
 
 
-def _text_or_json(call: Call, status: int, text: str, body: object) -> Response:
+def _text_or_json(call: HttpRequest, status: int, text: str, body: object) -> Response:
     accepted = call.header(b"accept")
     if call.text("format") == "text" or accepted.startswith(b"text/plain"):
         return Response(text.encode(), status, media_type=TEXT)
     return call.json(body, status=status)
 
 
-async def _health(call: Call, of: Service) -> Json:
+async def _health(call: HttpRequest, of: Service) -> Json:
     found = [
         one
         for one in await call.ask(LocalChecks())

@@ -24,7 +24,7 @@ from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from catalog_agent.filters import ANY_KEY
-from catalog_agent.http.endpoint import Call, Site
+from catalog_agent.http.endpoint import HttpRequest, Site
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import filter_of
 from catalog_agent.http.responses import Response
@@ -59,7 +59,7 @@ MEMBER_FIELDS: Final = {
 }
 
 
-async def members(call: Call) -> Response:
+async def members(call: HttpRequest) -> Response:
     """Return the agents that gossip knows; `?wan`: the servers of all data centres."""
     passes = filter_of(call, MEMBER_FIELDS)
     if call.flag("wan"):
@@ -92,7 +92,7 @@ def _member(one: Member) -> dict[str, Any]:
     }
 
 
-async def self_(call: Call) -> Response:
+async def self_(call: HttpRequest) -> Response:
     """Return the agent's settings, its statistics, and itself as a member."""
     details = await call.ask(InspectAgent())
     info, me = details.info, details.member
@@ -155,7 +155,7 @@ def _statistics(info: AgentInfo, leader: str) -> dict[str, Any]:
     }
 
 
-async def join(call: Call) -> Response:
+async def join(call: HttpRequest) -> Response:
     """Join an agent's cluster; `?wan`: the WAN pool of a server of another data centre."""
     address, wan = call.part("address", missing="Missing address"), call.flag("wan")
     if address.count(":") != 1 and "]:" not in address:  # it has no port
@@ -164,20 +164,20 @@ async def join(call: Call) -> Response:
     return Response()
 
 
-async def leave(call: Call) -> Response:
+async def leave(call: HttpRequest) -> Response:
     """Leave the cluster; the response comes after the agent has left."""
     await call.ask(Leave())
     return Response()
 
 
-async def force_leave(call: Call) -> Response:
+async def force_leave(call: HttpRequest) -> Response:
     """Treat a failed agent as one that left; `?wan`: a server, by `name.datacenter`."""
     name = call.part("node", missing="Missing node name")
     await call.ask(ForceLeaveWan(name) if call.flag("wan") else ForceLeave(name))
     return Response()
 
 
-async def reload(call: Call) -> Response:
+async def reload(call: HttpRequest) -> Response:
     """Read the configuration file again; without one there is nothing to do."""
     try:
         await call.ask(Reload())
@@ -188,13 +188,13 @@ async def reload(call: Call) -> Response:
     return Response()
 
 
-async def version(call: Call) -> Response:
+async def version(call: HttpRequest) -> Response:
     """Return the version of the software."""
     info = await call.ask(Info())
     return call.json({"SHA": "", "BuildDate": "", "HumanVersion": info.version, "FIPS": ""})
 
 
-async def metrics(call: Call) -> Response:
+async def metrics(call: HttpRequest) -> Response:
     """Return a few gauges as JSON, or all metrics in the format of Prometheus."""
     if call.text("format") == "prometheus":
         return Response((await call.ask(Metrics())).encode(), media_type=PROMETHEUS)

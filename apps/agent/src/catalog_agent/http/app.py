@@ -40,7 +40,7 @@ from catalog_agent.http import (
     status,
     txn,
 )
-from catalog_agent.http.endpoint import Call, Handler, Site
+from catalog_agent.http.endpoint import Handler, HttpRequest, Site
 from catalog_agent.http.errors import HttpError, http_error_of
 from catalog_agent.http.options import OPTION_HEADERS, Options, read_options
 from catalog_agent.http.responses import (
@@ -242,7 +242,7 @@ class App:
         else:
             await self._respond(handler, call, send)
 
-    def _find(self, scope: Scope, receive: Receive) -> tuple[Handler, Call] | Response:
+    def _find(self, scope: Scope, receive: Receive) -> tuple[Handler, HttpRequest] | Response:
         """Return the handler of a request with its argument, or the response if there is none."""
         path, method = scope["path"].removeprefix(scope.get("root_path", "")), scope["method"]
         raw = scope.get("raw_path") or quote(scope["path"]).encode()
@@ -264,7 +264,7 @@ class App:
             parsed = self._parsed(scope["query_string"], headers, is_local)
         except (ValueError, TypeError) as error:
             return error_response(http_error_of(error))
-        return handler, Call(self._site, scope, receive, {name: match[group]}, *parsed)
+        return handler, HttpRequest(self._site, scope, receive, {name: match[group]}, *parsed)
 
     def _parse(
         self,
@@ -278,7 +278,7 @@ class App:
         options = evolve(options, datacenter=None) if is_local else options
         return params, options, self._site.catalog_for(options)
 
-    async def _respond(self, handler: Handler, call: Call, send: Send) -> None:
+    async def _respond(self, handler: Handler, call: HttpRequest, send: Send) -> None:
         """Send the handler's response. After a bug that is status 500, and the server logs it."""
         scope = call.scope
         try:
@@ -298,7 +298,9 @@ class App:
         log.debug("http: %s %s: %s", scope["method"], scope["path"], response.status)
         return response
 
-    async def _respond_while_connected(self, handler: Handler, call: Call, send: Send) -> None:
+    async def _respond_while_connected(
+        self, handler: Handler, call: HttpRequest, send: Send
+    ) -> None:
         """Respond, which may take minutes, unless the client disconnects before."""
 
         async def watch() -> None:

@@ -20,7 +20,7 @@ from catalog_agent.http.durations import parse_duration
 from catalog_agent.http.errors import HttpError
 
 if TYPE_CHECKING:
-    from catalog_agent.http.endpoint import Call
+    from catalog_agent.http.endpoint import HttpRequest
 
 BODY_BYTES_MAX: Final = 2 * 1024 * 1024
 """Size of a JSON body: that of a transaction holds its values as base64."""
@@ -203,7 +203,7 @@ _field: Final = lru_cache(maxsize=1024)(_plain)
 
 
 async def read_bytes(
-    call: Call,
+    call: HttpRequest,
     *,
     limit: int,
     what: str = "Request body",
@@ -229,12 +229,12 @@ async def read_bytes(
     raise HttpError(408, f"{what} not complete after {seconds:g} s")
 
 
-async def read_fields(call: Call) -> Fields:
+async def read_fields(call: HttpRequest) -> Fields:
     """Return the object in the body; an empty body is an empty object."""
     return Fields.of(await _read_json(call), "")
 
 
-async def read_list(call: Call, what: str) -> tuple[Fields, ...]:
+async def read_list(call: HttpRequest, what: str) -> tuple[Fields, ...]:
     """Return the list of objects in the body."""
     value = await _read_json(call)
     if not isinstance(value, list):
@@ -242,7 +242,7 @@ async def read_list(call: Call, what: str) -> tuple[Fields, ...]:
     return tuple(Fields.of(one, f"{what}[{at}]") for at, one in enumerate(value))
 
 
-async def _read_json(call: Call) -> Any:
+async def _read_json(call: HttpRequest) -> Any:
     body = await read_bytes(call, limit=BODY_BYTES_MAX)
     if not body.strip():
         return None

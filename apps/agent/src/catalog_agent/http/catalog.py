@@ -22,7 +22,7 @@ from catalog.features.services.values import Instance, NodeView
 from catalog.wan.requests import Datacenters
 from catalog_agent.http import field_names
 from catalog_agent.http.bodies import Fields, read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_state_of, node_of, service_of
 from catalog_agent.http.registry import filter_of, near_of, read, respond_list, write
@@ -40,7 +40,7 @@ from catalog_agent.http.to_json import (
 ID_PREFIX: Final = re.compile(r"(?:[0-9a-f]{2}-?){1,16}", re.IGNORECASE)
 
 
-async def register(call: Call) -> Response:
+async def register(call: HttpRequest) -> Response:
     """Register a node, a service and checks without an agent: everything or nothing."""
     fields = await read_fields(call)
     call = _addressed(call, fields)
@@ -60,7 +60,7 @@ async def register(call: Call) -> Response:
     return call.json(await write(call, Transaction(steps)))
 
 
-async def deregister(call: Call) -> Response:
+async def deregister(call: HttpRequest) -> Response:
     """Remove a check, a service or a whole node; it is not an error if it does not exist."""
     fields = await read_fields(call)
     call = _addressed(call, fields)
@@ -77,7 +77,7 @@ async def deregister(call: Call) -> Response:
     return call.json(await write(call, command))
 
 
-def _addressed(call: Call, fields: Fields) -> Call:
+def _addressed(call: HttpRequest, fields: Fields) -> HttpRequest:
     """Return the call with the data centre that its body names, if any."""
     if not (datacenter := fields.text("Datacenter")):
         return call
@@ -85,12 +85,12 @@ def _addressed(call: Call, fields: Fields) -> Call:
     return evolve(call, options=options, catalog=call.site.catalog_for(options))
 
 
-async def datacenters(call: Call) -> Response:
+async def datacenters(call: HttpRequest) -> Response:
     """Return the names of the data centres, the nearest first."""
     return call.json([one.name for one in await call.ask(Datacenters())])
 
 
-async def nodes(call: Call) -> Response:
+async def nodes(call: HttpRequest) -> Response:
     """Return all nodes."""
     request = Nodes(instances=False, near=near_of(call), node_meta=call.options.node_meta)
     return await respond_list(call, request, iter, NODE_FIELDS, each=_node_of_view)
@@ -100,7 +100,7 @@ def _node_of_view(view: NodeView) -> Json:
     return node(view.node, agent=view.health is not None)
 
 
-async def services(call: Call) -> Response:
+async def services(call: HttpRequest) -> Response:
     """Return the names of all services, each with the tags of its instances."""
     passes = filter_of(call, CATALOG_SERVICE_FIELDS)
     if passes is None:
@@ -118,7 +118,7 @@ async def services(call: Call) -> Response:
     return call.json({name: sorted(tags[name]) for name in sorted(tags)}, headers=headers)
 
 
-def lookup(call: Call) -> Lookup:
+def lookup(call: HttpRequest) -> Lookup:
     """Return the read of a service's instances, whatever their health."""
     return Lookup(
         call.part("service", missing="Missing service name"),
@@ -128,7 +128,7 @@ def lookup(call: Call) -> Lookup:
     )
 
 
-def with_tags(call: Call, found: Iterable[Instance]) -> Iterator[Instance]:
+def with_tags(call: HttpRequest, found: Iterable[Instance]) -> Iterator[Instance]:
     """Yield the instances with every `?tag`, in any case; other clusters (`?peer`) have none."""
     wanted = {tag.lower() for tag in call.texts("tag") if tag}
     for one in () if call.text("peer") else found:
@@ -136,7 +136,7 @@ def with_tags(call: Call, found: Iterable[Instance]) -> Iterator[Instance]:
             yield one
 
 
-async def instances(call: Call) -> Response:
+async def instances(call: HttpRequest) -> Response:
     """Return the instances of a service, whatever their health."""
     return await respond_list(
         call,
@@ -147,17 +147,17 @@ async def instances(call: Call) -> Response:
     )
 
 
-async def one_node(call: Call) -> Response:
+async def one_node(call: HttpRequest) -> Response:
     """Return a node with its services by ID, or `null`."""
     return await _node_with_services(call, by_id=True)
 
 
-async def services_of_node(call: Call) -> Response:
+async def services_of_node(call: HttpRequest) -> Response:
     """Return a node with a list of its services."""
     return await _node_with_services(call, by_id=False)
 
 
-async def _node_with_services(call: Call, *, by_id: bool) -> Response:
+async def _node_with_services(call: HttpRequest, *, by_id: bool) -> Response:
     passes = filter_of(call, SERVICE_FIELDS)
     name = await _name_of(call, call.part("node", missing="Missing node name"))
     view, headers = await read(call, GetNode(name))
@@ -170,7 +170,7 @@ async def _node_with_services(call: Call, *, by_id: bool) -> Response:
     return call.json({"Node": described, "Services": listed}, headers=headers)
 
 
-async def _name_of(call: Call, text: str) -> str:
+async def _name_of(call: HttpRequest, text: str) -> str:
     """Return the name of the node that has this name, or else the only one whose ID begins so."""
     if not ID_PREFIX.fullmatch(text):
         return text
@@ -182,7 +182,7 @@ async def _name_of(call: Call, text: str) -> str:
     return names[0] if len(names) == 1 else text
 
 
-async def none(call: Call) -> Response:
+async def none(call: HttpRequest) -> Response:
     """Return an empty list: without a service mesh there are no proxies and gateways."""
     _, headers = await read(call, lookup(call))
     return call.json([], headers=headers)

@@ -6,7 +6,7 @@ from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.wan.requests import Datacenters, WanServer
 from catalog_agent.http.bodies import Fields, read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read, respond_list, write
 from catalog_agent.http.responses import Response
@@ -16,7 +16,7 @@ ORIGIN = (0.0,) * 8
 """The coordinate of a server before the first measurement."""
 
 
-async def datacenters(call: Call) -> Response:
+async def datacenters(call: HttpRequest) -> Response:
     """Return the servers' coordinates in the WAN pool, the nearest data centre first."""
     return call.json(
         [
@@ -37,14 +37,14 @@ def _wan_coordinate(server: WanServer) -> Json:
     return {"Node": name, "Coord": found["Coord"]}
 
 
-async def nodes(call: Call) -> Response:
+async def nodes(call: HttpRequest) -> Response:
     """Return the coordinates of all nodes that have one."""
     return await respond_list(
         call, Coordinates(), lambda found: map(coordinate, found), COORDINATE_FIELDS
     )
 
 
-async def node(call: Call) -> Response:
+async def node(call: HttpRequest) -> Response:
     """Return the coordinate of one node, in a list."""
     name = call.part("node", missing="Missing node name")
     found, headers = await read(call, Coordinates(name))
@@ -53,7 +53,7 @@ async def node(call: Call) -> Response:
     return call.json([coordinate(one) for one in found], headers=headers)
 
 
-async def update(call: Call) -> Response:
+async def update(call: HttpRequest) -> Response:
     """Store the coordinate of a node."""
     fields = await read_fields(call)
     await write(call, SetCoordinates((_coordinate(fields),)))

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from catalog_agent.http.endpoint import Call, Handler
+from catalog_agent.http.endpoint import Handler, HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response
 
 
 def _handler(status: int, text: str) -> Handler:
-    async def refuse(_: Call) -> Response:
+    async def refuse(_: HttpRequest) -> Response:
         raise HttpError(status, text)
 
     return refuse

@@ -1,4 +1,4 @@
-"""A handler takes a `Call`, which has the request and the agent, and returns a response."""
+"""A handler takes an `HttpRequest`, which also names the agent, and returns a response."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Site:
 
 
 @define
-class Call:
+class HttpRequest:
     """One request, and the agent that received it."""
 
     site: Site
@@ -115,4 +115,4 @@ class Call:
         return json_response(value, headers=headers, status=status, pretty=self.options.pretty)
 
 
-Handler: TypeAlias = Callable[[Call], Awaitable[Response]]
+Handler: TypeAlias = Callable[[HttpRequest], Awaitable[Response]]

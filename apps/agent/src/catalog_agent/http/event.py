@@ -11,14 +11,14 @@ import trio
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog_agent.features.events.requests import Event, EventList, Events, FireEvent
 from catalog_agent.http.bodies import read_bytes
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response, read_headers
 
 PAYLOAD_BYTES_MAX = 512
 """Consul's limit. Gossip carries a little less, and its error says so."""
 
 
-async def fire(call: Call) -> Response:
+async def fire(call: HttpRequest) -> Response:
     """Send an event to all agents."""
     request = FireEvent(
         call.part("name", missing="Missing name"),
@@ -30,7 +30,7 @@ async def fire(call: Call) -> Response:
     return call.json(_event(await call.ask(request)) | {"LTime": 0})
 
 
-async def listing(call: Call) -> Response:
+async def listing(call: HttpRequest) -> Response:
     """Return the latest events, the oldest first; the index is derived from the last one."""
     options, name = call.options, call.text("name")
     wait = max(options.wait, INTERVAL_SECONDS_MIN)

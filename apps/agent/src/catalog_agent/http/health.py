@@ -7,7 +7,7 @@ from typing import Final
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Checks, GetNode
 from catalog_agent.http.catalog import lookup, with_tags
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import near_of, respond_list
 from catalog_agent.http.responses import Response
@@ -23,7 +23,7 @@ from catalog_agent.http.to_json import (
 STATES: Final = {"any": None} | {status.value: status for status in Status}
 
 
-async def service(call: Call) -> Response:
+async def service(call: HttpRequest) -> Response:
     """Return the instances of a service with their nodes and checks; `?passing`: the healthy."""
     passing = call.flag("passing")
     return await respond_list(
@@ -35,7 +35,7 @@ async def service(call: Call) -> Response:
     )
 
 
-async def checks(call: Call) -> Response:
+async def checks(call: HttpRequest) -> Response:
     """Return the checks of a service."""
     return await respond_list(
         call,
@@ -45,7 +45,7 @@ async def checks(call: Call) -> Response:
     )
 
 
-async def node(call: Call) -> Response:
+async def node(call: HttpRequest) -> Response:
     """Return the checks on a node."""
     return await respond_list(
         call,
@@ -55,7 +55,7 @@ async def node(call: Call) -> Response:
     )
 
 
-async def in_state(call: Call) -> Response:
+async def in_state(call: HttpRequest) -> Response:
     """Return all checks in a state."""
     state = call.parts["state"]
     if state not in STATES:

@@ -14,12 +14,12 @@ from typing import Any
 from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import NoPath
 from catalog_agent.http.bodies import read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response
 
 
-async def listing(call: Call) -> Response:
+async def listing(call: HttpRequest) -> Response:
     """Return the number of agents that have each key, for the WAN pool and the data centre."""
     rings = []
     with suppress(HttpError, NoPath):  # the WAN pool has no keys, or does not exist
@@ -28,7 +28,7 @@ async def listing(call: Call) -> Response:
     return call.json(rings)
 
 
-def _ring(call: Call, report: KeysReport, *, wan: bool) -> dict[str, Any]:
+def _ring(call: HttpRequest, report: KeysReport, *, wan: bool) -> dict[str, Any]:
     return {
         "WAN": wan,
         "Datacenter": call.datacenter,
@@ -39,22 +39,22 @@ def _ring(call: Call, report: KeysReport, *, wan: bool) -> dict[str, Any]:
     }
 
 
-async def install(call: Call) -> Response:
+async def install(call: HttpRequest) -> Response:
     """Add a key to the keyring of all agents."""
     return await _change(call, KeyAction.INSTALL)
 
 
-async def use(call: Call) -> Response:
+async def use(call: HttpRequest) -> Response:
     """Make a key the primary one, with which all agents encrypt."""
     return await _change(call, KeyAction.USE)
 
 
-async def remove(call: Call) -> Response:
+async def remove(call: HttpRequest) -> Response:
     """Remove a key from the keyring of all agents."""
     return await _change(call, KeyAction.REMOVE)
 
 
-async def _change(call: Call, action: KeyAction) -> Response:
+async def _change(call: HttpRequest, action: KeyAction) -> Response:
     text = (await read_fields(call)).text("Key")
     try:
         key = base64.b64decode(text, validate=True)
@@ -64,7 +64,7 @@ async def _change(call: Call, action: KeyAction) -> Response:
     return Response()
 
 
-async def _ask(call: Call, request: ChangeKeyring) -> KeysReport:
+async def _ask(call: HttpRequest, request: ChangeKeyring) -> KeysReport:
     try:
         return await call.ask(request)
     except ValueError as error:  # the agent has no keys, or not this one: 500 in Consul

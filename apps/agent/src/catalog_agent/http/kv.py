@@ -21,7 +21,7 @@ from catalog.features.kv.values import VALUE_BYTES_MAX
 from catalog.features.sessions.table import UNKNOWN_SESSION
 from catalog.store.command import Refused
 from catalog_agent.http.bodies import read_bytes
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read, write
 from catalog_agent.http.responses import Response, json_list
@@ -44,7 +44,7 @@ NO: Final = {
 """Refusals that are reported as `false`, and not as an error."""
 
 
-async def get(call: Call) -> Response:
+async def get(call: HttpRequest) -> Response:
     """Return a key, or the keys under a prefix with or without their values."""
     key = call.parts["key"]
     if call.has("keys"):
@@ -67,7 +67,7 @@ async def get(call: Call) -> Response:
     return call.json(b"[%b]" % call.site.encodings.of(key_value, item), headers=headers)
 
 
-async def put(call: Call) -> Response:
+async def put(call: HttpRequest) -> Response:
     """Write a key; return whether the condition, if any, was met."""
     key = call.part("key", missing="Missing key name")
     given = [name for name in CONDITIONS if name in call.params]
@@ -93,7 +93,7 @@ async def put(call: Call) -> Response:
         raise
 
 
-async def delete(call: Call) -> Response:
+async def delete(call: HttpRequest) -> Response:
     """Delete a key, or all under a prefix."""
     recurse = call.has("recurse")
     if recurse and call.has("cas"):
@@ -105,7 +105,7 @@ async def delete(call: Call) -> Response:
     return call.json(await write(call, command, no=NO))
 
 
-def _session(call: Call, name: str) -> str:
+def _session(call: HttpRequest, name: str) -> str:
     session = call.text(name)
     if not session:
         raise HttpError(400, f"Missing session: {name}=<id>")

@@ -17,7 +17,7 @@ import trio
 
 from catalog.cluster.requests import InspectAgent
 from catalog.errors import CatalogError
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import TEXT, Receive, Response, Scope, Send, Stream
 
@@ -36,7 +36,7 @@ CHECK_SECONDS: Final = 5.0
 FORMAT: Final = "%(asctime)s [%(levelname)s] %(name)s: %(message)s"
 
 
-async def monitor(call: Call) -> Response:
+async def monitor(call: HttpRequest) -> Response:
     """Stream the log until the client disconnects."""
     name = call.text("loglevel").lower() or "info"
     if name not in LEVELS:
@@ -46,7 +46,7 @@ async def monitor(call: Call) -> Response:
 
 
 async def _while_permitted(
-    call: Call, lines: trio.MemoryReceiveChannel[bytes]
+    call: HttpRequest, lines: trio.MemoryReceiveChannel[bytes]
 ) -> AsyncIterator[bytes]:
     """Yield the lines that have arrived, each time after checking the caller's permission."""
     while True:
@@ -66,7 +66,7 @@ async def _while_permitted(
 class Tail(Stream):
     """A response that streams the log."""
 
-    def __init__(self, call: Call, level: int) -> None:
+    def __init__(self, call: HttpRequest, level: int) -> None:
         as_json = call.has("logjson")
         send, receive = trio.open_memory_channel[bytes](LINES_MAX)
         self._handler = Handler(level, send)

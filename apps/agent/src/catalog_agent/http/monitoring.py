@@ -12,7 +12,7 @@ from catalog.features.services.values import Instance
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog_agent.features.history.requests import History, InstancesAt, LockHolders, Overview
 from catalog_agent.features.history.values import HistoryKind
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.registry import filter_of, read
 from catalog_agent.http.responses import OBJECTS_PER_STEP, Response, json_list
 from catalog_agent.http.to_json import HEALTH_ENTRY_FIELDS, health_entry
@@ -21,7 +21,7 @@ from catalog_agent.monitoring import load_overview, parse_time, to_json
 LIMIT_DEFAULT: Final = 100
 
 
-async def overview(call: Call) -> Response:
+async def overview(call: HttpRequest) -> Response:
     """Return a summary of the data centre; `?hash=` waits until it differs from that version."""
     request = Overview(call.text("hash"), max(call.options.wait, INTERVAL_SECONDS_MIN))
     found = await load_overview(call.catalog, request)
@@ -29,7 +29,7 @@ async def overview(call: Call) -> Response:
     return call.json(found, headers={b"x-consul-contenthash": found["version"].encode()})
 
 
-async def history(call: Call) -> Response:
+async def history(call: HttpRequest) -> Response:
     """Return the latest events, the newest first; the parameters are the fields of `History`."""
     request = History(
         kind=HistoryKind(call.text("kind")) if call.text("kind") else None,
@@ -42,7 +42,7 @@ async def history(call: Call) -> Response:
     return await json_list(map(to_json, events), headers=headers, pretty=call.options.pretty)
 
 
-async def instances_at(call: Call) -> Response:
+async def instances_at(call: HttpRequest) -> Response:
     """Return the instances of `?service=`, or of all services, at the time `?at=`."""
     found, headers = await read(
         call, InstancesAt(parse_time(call.text("at")), call.text("service"))
@@ -50,12 +50,12 @@ async def instances_at(call: Call) -> Response:
     return await json_list(map(to_json, found), headers=headers, pretty=call.options.pretty)
 
 
-async def locks(call: Call) -> Response:
+async def locks(call: HttpRequest) -> Response:
     """Return the held locks with their sessions and times."""
     return await json_list(map(to_json, await call.ask(LockHolders())), pretty=call.options.pretty)
 
 
-async def instances(call: Call) -> Response:
+async def instances(call: HttpRequest) -> Response:
     """Return up to `?limit=` instances as `health/service` does, the failing ones first.
 
     `?service=`, `?search=` and `?filter=` select them; `X-Total-Count` says how many match.

@@ -24,7 +24,7 @@ from catalog.extend import Refusal
 from catalog.features.services.queries import Nodes
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.durations import format_duration
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read, write
 from catalog_agent.http.responses import Response
@@ -46,7 +46,7 @@ SERVERS: Final = "consul"
 log = logging.getLogger("catalog")
 
 
-async def raft_configuration(call: Call) -> Response:
+async def raft_configuration(call: HttpRequest) -> Response:
     """Return the servers in Raft's configuration."""
     consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
     await call.ask(InspectCluster())
@@ -66,7 +66,7 @@ async def raft_configuration(call: Call) -> Response:
     return call.json({"Servers": servers, "Index": 0})
 
 
-async def remove_peer(call: Call) -> Response:
+async def remove_peer(call: HttpRequest) -> Response:
     """Remove a server from Raft's configuration, by its name or address."""
     name, address = call.text("id"), call.text("address")
     if bool(name) == bool(address):
@@ -79,13 +79,13 @@ async def remove_peer(call: Call) -> Response:
     raise HttpError(500, f"{name or address!r} was not found in the Raft configuration")
 
 
-async def transfer_leader(call: Call) -> Response:
+async def transfer_leader(call: HttpRequest) -> Response:
     """Transfer leadership to another server."""
     await call.ask(TransferLeadership(call.text("id") or None))
     return call.json({"Success": True})
 
 
-async def autopilot_health(call: Call) -> Response:
+async def autopilot_health(call: HttpRequest) -> Response:
     """Return the health of the servers; the status is 429 if one is not healthy."""
     report = await call.ask(Health())
     body = {
@@ -114,7 +114,7 @@ def _server(one: ServerHealth) -> dict[str, Any]:
     }
 
 
-async def rules(call: Call) -> Response:
+async def rules(call: HttpRequest) -> Response:
     """Return the configuration of the autopilot."""
     found = await call.ask(GetAutopilotConfig())
     return call.json(
@@ -133,7 +133,7 @@ async def rules(call: Call) -> Response:
     )
 
 
-async def set_rules(call: Call) -> Response:
+async def set_rules(call: HttpRequest) -> Response:
     """Change the configuration of the autopilot; a missing field gets its default, as in Consul."""
     fields = await read_fields(call)
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
@@ -158,7 +158,7 @@ async def set_rules(call: Call) -> Response:
     return call.json(await write(call, command, no={Refusal.CONFLICT}))
 
 
-async def autopilot_state(call: Call) -> Response:
+async def autopilot_state(call: HttpRequest) -> Response:
     """Return the health of the servers by name, with the leader and the voters."""
     report = await call.ask(Health())
     return call.json(_state(report))
@@ -183,7 +183,7 @@ def _state(report: HealthReport) -> dict[str, Any]:
     }
 
 
-async def usage(call: Call) -> Response:
+async def usage(call: HttpRequest) -> Response:
     """Return the numbers of nodes, services and instances."""
     await call.ask(InspectCluster())
     views, headers = await read(call, Nodes())

@@ -8,7 +8,7 @@ from typing import Any
 from catalog_agent.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
 from catalog_agent.features.queries.table import DeleteQuery, SetQuery
 from catalog_agent.http.bodies import read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import query_of
 from catalog_agent.http.registry import read, write
@@ -19,14 +19,14 @@ from quorumkit.listeners import plain_host
 MISSING = "Missing query ID"
 
 
-async def create(call: Call) -> Response:
+async def create(call: HttpRequest) -> Response:
     """Create a query."""
     query = query_of(str(uuid.uuid4()), await read_fields(call))
     await write(call, SetQuery(query))
     return call.json({"ID": query.id})
 
 
-async def replace(call: Call) -> Response:
+async def replace(call: HttpRequest) -> Response:
     """Replace a query."""
     query_id = call.part("query", missing=MISSING)
     if (await call.ask(GetQuery(query_id))).value is None:
@@ -35,19 +35,19 @@ async def replace(call: Call) -> Response:
     return Response()
 
 
-async def delete(call: Call) -> Response:
+async def delete(call: HttpRequest) -> Response:
     """Delete a query."""
     await write(call, DeleteQuery(call.part("query", missing=MISSING)))
     return Response()
 
 
-async def listing(call: Call) -> Response:
+async def listing(call: HttpRequest) -> Response:
     """Return all queries."""
     found, headers = await read(call, Queries())
     return call.json([prepared_query(one) for one in found], headers=headers)
 
 
-async def one(call: Call) -> Response:
+async def one(call: HttpRequest) -> Response:
     """Return one query, in a list."""
     found, headers = await read(call, GetQuery(call.part("query", missing=MISSING)))
     if found is None:
@@ -55,7 +55,7 @@ async def one(call: Call) -> Response:
     return call.json([prepared_query(found)], headers=headers)
 
 
-async def execute(call: Call) -> Response:
+async def execute(call: HttpRequest) -> Response:
     """Return the instances that a query finds, here or in another data centre."""
     limit = call.number("limit") if call.text("limit") else None
     client = call.scope.get("client")
@@ -82,7 +82,7 @@ async def execute(call: Call) -> Response:
     return call.json(body, headers=headers)
 
 
-async def explain(call: Call) -> Response:
+async def explain(call: HttpRequest) -> Response:
     """Return the query that a name stands for, with its template filled in."""
     query, headers = await read(call, ExplainQuery(call.part("query", missing=MISSING)))
     if query is None:

@@ -20,7 +20,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Refused
 from catalog_agent.features.queries.requests import ExecuteQuery
 from catalog_agent.filters import Fields, parse_filter
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.options import Options
 from catalog_agent.http.responses import Headers, Response, encode_list, read_headers
@@ -33,13 +33,13 @@ WAIT_SPREAD: Final = 1 / 16
 do not all return together. Consul uses the same number."""
 
 
-async def read(call: Call, request: Query[T]) -> tuple[T, Headers]:
+async def read(call: HttpRequest, request: Query[T]) -> tuple[T, Headers]:
     """Return the result of a read, and the headers for its response."""
     reply = await call.ask(_with_options(call, request))
     return reply.value, _headers(call.options, request, reply)
 
 
-def _with_options(call: Call, request: Query[T]) -> Query[T]:
+def _with_options(call: HttpRequest, request: Query[T]) -> Query[T]:
     options = call.options
     wanted: Query[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
@@ -71,7 +71,7 @@ def _headers(options: Options, request: Query[T], reply: Reply[T]) -> Headers:
 
 
 async def respond_list(
-    call: Call,
+    call: HttpRequest,
     request: Query[T],
     objects: Callable[[T], Iterable[Any]],
     fields: Fields,
@@ -108,7 +108,7 @@ async def respond_list(
     return call.json(body, headers=_headers(call.options, request, reply))
 
 
-def filter_of(call: Call, fields: Fields) -> Callable[[Any], bool] | None:
+def filter_of(call: HttpRequest, fields: Fields) -> Callable[[Any], bool] | None:
     """Return the request's filter for objects with these fields.
 
     Without a filter that is `None`, with which Python's `filter` passes all objects that are not
@@ -122,7 +122,7 @@ def filter_of(call: Call, fields: Fields) -> Callable[[Any], bool] | None:
         raise HttpError(400, f"Failed to create boolean expression evaluator: {error}") from None
 
 
-def near_of(call: Call) -> str:
+def near_of(call: HttpRequest) -> str:
     """Return the node to sort by distance from; an empty text: do not sort.
 
     `_agent` means the agent that received the request. Other data centres do not know its
@@ -134,7 +134,7 @@ def near_of(call: Call) -> str:
     return call.site.name if call.is_here else ""
 
 
-async def write(call: Call, command: Command[Any], *, no: Collection[str] = ()) -> bool:
+async def write(call: HttpRequest, command: Command[Any], *, no: Collection[str] = ()) -> bool:
     """Apply a command; return `False` if it was refused for one of the reasons in `no`.
 
     Raises:
@@ -149,6 +149,6 @@ async def write(call: Call, command: Command[Any], *, no: Collection[str] = ()) 
     raise Refused(applied)
 
 
-async def apply(call: Call, command: Command[Any]) -> Applied:
+async def apply(call: HttpRequest, command: Command[Any]) -> Applied:
     """Apply a command, and return its result."""
     return await call.ask(Write(command))

@@ -17,11 +17,11 @@ from catalog.features.sessions.table import (
     RenewSession,
     Sessions,
 )
-from catalog.features.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, Session
+from catalog.features.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, SessionRecord
 from catalog.store.command import Refused
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_fields
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import apply, read, respond_list, write
 from catalog_agent.http.responses import Response
@@ -35,13 +35,13 @@ RETRY_SECONDS: Final = 0.1
 MISSING: Final = "Missing session"
 
 
-async def create(call: Call) -> Response:
+async def create(call: HttpRequest) -> Response:
     """Create a session; every field has a default."""
     fields = await read_fields(call)
     node = fields.text("Node") or (
         call.site.name if call.is_here else (await call.ask(Info())).name
     )
-    new = Session(str(uuid.uuid4()), node, **_settings(fields))
+    new = SessionRecord(str(uuid.uuid4()), node, **_settings(fields))
     # Clients begin as soon as there is a leader, which may not have registered this agent yet.
     give_up = trio.current_time() + (0.0 if "Node" in fields else SETTLE_SECONDS)
     while not (applied := await apply(call, CreateSession(new))).ok:
@@ -75,13 +75,13 @@ def _settings(fields: Fields) -> dict[str, Any]:
     return settings
 
 
-async def destroy(call: Call) -> Response:
+async def destroy(call: HttpRequest) -> Response:
     """End a session; it is not an error if it does not exist."""
     session = call.part("session", missing=MISSING)
     return call.json(await write(call, DestroySession(session)))
 
 
-async def renew(call: Call) -> Response:
+async def renew(call: HttpRequest) -> Response:
     """Renew a session for another TTL."""
     name = call.part("session", missing=MISSING)
     session = await call.ask(RenewSession(name))
@@ -90,24 +90,24 @@ async def renew(call: Call) -> Response:
     return call.json([to_json.session(session)])
 
 
-async def info(call: Call) -> Response:
+async def info(call: HttpRequest) -> Response:
     """Return a list with the session, or an empty list."""
     session, headers = await read(call, GetSession(call.part("session", missing=MISSING)))
     return call.json([] if session is None else [to_json.session(session)], headers=headers)
 
 
-async def of_node(call: Call) -> Response:
+async def of_node(call: HttpRequest) -> Response:
     """Return the sessions of a node."""
     node = call.part("node", missing="Missing node name")
     return await _list(call, Sessions(node))
 
 
-async def listing(call: Call) -> Response:
+async def listing(call: HttpRequest) -> Response:
     """Return all sessions."""
     return await _list(call, Sessions())
 
 
-async def _list(call: Call, request: Sessions) -> Response:
+async def _list(call: HttpRequest, request: Sessions) -> Response:
     return await respond_list(
         call, request, lambda found: map(to_json.session, found), to_json.SESSION_FIELDS
     )

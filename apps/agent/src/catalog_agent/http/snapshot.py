@@ -9,7 +9,7 @@ from catalog.cluster.backup_file import index_of, save
 from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
 from catalog.features.acl.requests import Policies
 from catalog_agent.http.bodies import read_bytes
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response, Stream, read_headers
 from catalog_agent.snapshots import archived, restore
@@ -19,7 +19,7 @@ SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
 UPLOAD_SECONDS_MAX: Final = 600.0
 
 
-async def get(call: Call) -> Response:
+async def get(call: HttpRequest) -> Response:
     """Return a snapshot, part by part; an interrupted download is not a valid gzip file."""
     parts = save(call.catalog.ask)
     first = await anext(parts)  # errors up to here still become a status
@@ -30,7 +30,7 @@ async def get(call: Call) -> Response:
     )
 
 
-async def put(call: Call) -> Response:
+async def put(call: HttpRequest) -> Response:
     """Replace the whole registry with the contents of a snapshot, compressed or not."""
     # Restoring needs more than this read. A stranger is refused before hundreds of MiB are held.
     with suppress(AccessDisabled, NoLeader, NoServers):

@@ -6,32 +6,32 @@ from catalog import Consistency
 from catalog.cluster.operator import Peer, Peers
 from catalog.cluster.requests import Ready
 from catalog.errors import CatalogError, NoPath
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response
 
 
-async def leader(call: Call) -> Response:
+async def leader(call: HttpRequest) -> Response:
     """Return the leader's address, or an empty text if there is no leader."""
     return call.json(await leader_address(call))
 
 
-async def peers(call: Call) -> Response:
+async def peers(call: HttpRequest) -> Response:
     """Return the addresses of the voters; a server that has just started may not know them all."""
     return call.json([peer.address for peer in await _peers(call) if peer.voter and peer.address])
 
 
-async def ready(call: Call) -> Response:
+async def ready(call: HttpRequest) -> Response:
     """Return status 200 if this agent is `Ready`, else 503 with the reason. Consul lacks this."""
     why = await call.ask(Ready())
     return call.json({"Ready": not why, "Why": why}, status=503 if why else 200)
 
 
-async def leader_address(call: Call) -> str:
+async def leader_address(call: HttpRequest) -> str:
     """Return `host:port` of the leader; empty: there is no leader, or no server answers."""
     return next((peer.address for peer in await _peers(call) if peer.leader), "")
 
 
-async def _peers(call: Call) -> tuple[Peer, ...]:
+async def _peers(call: HttpRequest) -> tuple[Peer, ...]:
     try:
         report = await call.ask(Peers(Consistency.STALE))
     except NoPath:

@@ -28,7 +28,7 @@ from catalog.features.services.values import (
     NodeView,
     Service,
 )
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog_agent.features.queries.values import PreparedQuery
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http.durations import format_duration, nanoseconds
@@ -338,7 +338,7 @@ SESSION_FIELDS: Final = {
 }
 
 
-def session(one: Session) -> Json:
+def session(one: SessionRecord) -> Json:
     """Return a session."""
     return {
         "ID": one.id,

@@ -45,7 +45,7 @@ from catalog.features.sessions.table import DestroySession
 from catalog.store.transactions import BATCH_COMMANDS_MAX
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_list
-from catalog_agent.http.endpoint import Call
+from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_state_of, node_of, service_of
 from catalog_agent.http.registry import apply
@@ -57,7 +57,7 @@ NEVER: Final = ExpectIndex("invalid operation", 2**63)
 fails, and the errors of the other operations are found as well."""
 
 
-async def commit(call: Call) -> Response:
+async def commit(call: HttpRequest) -> Response:
     """Do all operations, or return the errors of those that failed."""
     operations = await read_list(call, "Operation")
     if len(operations) > BATCH_COMMANDS_MAX:
@@ -139,7 +139,7 @@ def _result(value: Any, *, with_value: bool) -> to_json.Json:
             return {"Node": to_json.node(value.node, agent=value.health is not None)}
 
 
-async def _names_by_id(call: Call, operations: tuple[Fields, ...]) -> dict[str, str]:
+async def _names_by_id(call: HttpRequest, operations: tuple[Fields, ...]) -> dict[str, str]:
     """Return the names of nodes by ID, if an operation names a node by its ID alone."""
     inner = [one.object("Node").object("Node") for one in operations if "Node" in one]
     if all(one.text("Node") or not one.text("ID") for one in inner):

@@ -18,7 +18,7 @@ from catalog.features.services.commands import (
 )
 from catalog.features.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog_agent.features.history import timeline
@@ -64,7 +64,7 @@ def test_a_deregistration_names_the_failed_check(registry, write):
 
 def test_a_failed_node_explains_its_services_and_locks(registry, write):
     """A lock is held since its acquisition, also if its holder writes it again."""
-    write(registry, RegisterService("n1", Service("web")), CreateSession(Session("a", "n1")))
+    write(registry, RegisterService("n1", Service("web")), CreateSession(SessionRecord("a", "n1")))
     write(registry, Acquire("job", b"1", "a"), stamp=10)
     write(registry, Acquire("job", b"2", "a"), stamp=20)
     assert NOON + 10 == registry[TIMELINE].acquired["job"].time_ms

@@ -16,7 +16,7 @@ from catalog import Consistency, Query
 from catalog.extend import FILTERED, WRITE, Answerer, Request, need, request
 from catalog.features.services.checks import Status
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.limits import check_interval, check_name, check_optional_name, seconds
 from catalog_agent.features.history.timeline import TIMELINE
 from catalog_agent.features.history.values import (
@@ -174,7 +174,7 @@ class LockHolder:
     """A key that a session holds."""
 
     key: str
-    session: Session
+    session: SessionRecord
     since_ms: int | None
     """`None` if the lock comes from a restored snapshot."""
     ends_ms: int | None

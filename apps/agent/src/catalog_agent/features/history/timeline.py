@@ -23,7 +23,7 @@ from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.table import GRACE_FACTOR, SESSION_TABLE
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.leases import ExpireRow
 from catalog_agent.features.history.causes import describe_instance, describe_node
@@ -199,7 +199,7 @@ class Timeline(Content[HistoryEvent]):
             self._add(HistoryKind.NODE, text, cause, origin, status, node=name, check=check)
 
     def lock_changed(
-        self, key: str, holder: Session | None, *, revoked: bool, ttl: float | None
+        self, key: str, holder: SessionRecord | None, *, revoked: bool, ttl: float | None
     ) -> None:
         """Record a lock's new holder.
 

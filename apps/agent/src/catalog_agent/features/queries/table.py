@@ -20,7 +20,7 @@ from catalog.features.services.checks import Status, worst
 from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance
 from catalog.features.sessions.table import SESSION_TABLE, require_session
-from catalog.features.sessions.values import Session
+from catalog.features.sessions.values import SessionRecord
 from catalog.limits import check_name
 from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from catalog_agent.patterns import Pattern
@@ -44,7 +44,7 @@ QUERY_TABLE: Final = Table(
 
 
 @QUERY_TABLE.on_change_of(SESSION_TABLE)
-def _delete_with_session(db: Store, old: Session | None, new: Session | None) -> None:
+def _delete_with_session(db: Store, old: SessionRecord | None, new: SessionRecord | None) -> None:
     if old is not None and new is None:
         for query in db[QUERY_TABLE].where("session", old.id):
             db[QUERY_TABLE].delete(query.id)

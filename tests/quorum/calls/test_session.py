@@ -1,4 +1,4 @@
-"""Tests of quorum.trio.session: exactly once, over lost answers, new leaders and restarts."""
+"""Tests of quorum.calls.session: exactly once, over lost answers, new leaders and restarts."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ from quorum import (
     open_server,
     open_session,
 )
+from quorum.calls.session import LazySession
 from quorum.config import tuned
 from quorum.machine.session_requests import Request, command_request, parse
-from quorum.trio.session import LazySession
 
 NAMES = ("ann", "bob", "cem")
 

@@ -1,8 +1,8 @@
-"""Puts a release in force once all servers run it, and encodes calls in the release in force.
+"""Activates a release once all servers run it, and encodes calls in the active release.
 
 Each follower reports its version and a digest of its schemas to the leader. When all reports equal
 the leader's own, it switches to that version and records those schemas. `catalog` does the same for
-its features, by `may_put_in_force`.
+its features, by `may_activate_release`.
 
 A new cluster needs some schemas at once. Only the oldest founder has those that all can keep to, so
 it gets the leadership, and records its own: see `defer_to_oldest_founder`.
@@ -19,7 +19,7 @@ import trio
 
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorum.log import log_event
-from quorum.objects.commands import Command, NotUpgraded, Path
+from quorum.objects.commands import CommandMethod, NotUpgraded, Path
 
 if TYPE_CHECKING:  # a client agent of `catalog` imports this module, and needs no server
     from quorum.objects.replicated_object import Replicated
@@ -32,13 +32,13 @@ FOUNDERS_SECONDS: Final = 0.5
 """The first leader waits so long for the reports of all founders."""
 
 WAIT_SECONDS: Final = 2.0
-"""A call waits so long for its release, which the leader may be about to put in force."""
+"""A call waits so long for its release, which the leader may be about to activate."""
 
 POLL_SECONDS: Final = 0.02
 """The interval at which it looks meanwhile."""
 
 
-def may_put_in_force(server: Server, *, founding: bool) -> bool:
+def may_activate_release(server: Server, *, founding: bool) -> bool:
     """Return whether this server leads, and all members have reported its own release.
 
     A new cluster does not wait for members that have never answered.
@@ -71,7 +71,7 @@ def _awaits_founding(server: Server, machine: Replicated[Any]) -> bool:
 
 
 def encode_at_once(
-    machine: Replicated[Any], *call: *tuple[Path, Command, Sequence[Any], Mapping[str, Any]]
+    machine: Replicated[Any], *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]]
 ) -> bytes | None:
     """Return `Replicated.encode_call`; None if the machine may be outdated."""
     try:
@@ -86,11 +86,11 @@ async def encode_call(
     server: Server,
     machine: Replicated[Any],
     read_barrier: Callable[[], Awaitable[object]],
-    *call: *tuple[Path, Command, Sequence[Any], Mapping[str, Any]],
+    *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]],
 ) -> bytes:
     """Return `Replicated.encode_call`, after a read barrier if the machine may be outdated.
 
-    A server that lags, or has just restarted, may not know the release in force. The first command
+    A server that lags, or has just restarted, may not know the active release. The first command
     of a new cluster waits until that has recorded its release.
     """
     if encoded := encode_at_once(machine, *call):
@@ -105,8 +105,8 @@ async def encode_call(
     return machine.encode_call(*call)
 
 
-async def put_in_force(server: Server, machine: Replicated[Any]) -> None:
-    """As the leader, put this release in force when all servers run it; until cancelled.
+async def activate_release(server: Server, machine: Replicated[Any]) -> None:
+    """As the leader, activate this release when all servers run it; until cancelled.
 
     A migration that has failed is not repeated, because each rehearsal pauses the writes.
     """
@@ -114,7 +114,7 @@ async def put_in_force(server: Server, machine: Replicated[Any]) -> None:
     while True:
         is_awaited = _awaits_founding(server, machine) and not has_failed
         await trio.sleep(POLL_SECONDS if is_awaited else RELEASE_SECONDS)
-        if not server.is_leader or machine.is_in_force:
+        if not server.is_leader or machine.is_active:
             continue
         try:
             await _attempt(server, machine, migrate=not has_failed)
@@ -127,15 +127,15 @@ async def put_in_force(server: Server, machine: Replicated[Any]) -> None:
 
 
 async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -> None:
-    if machine.schema is not None and not may_put_in_force(server, founding=False):
+    if machine.schema is not None and not may_activate_release(server, founding=False):
         return
     await server.read_barrier()
     if founding := machine.is_new:
         await defer_to_oldest_founder(server)
-    is_agreed = may_put_in_force(server, founding=founding)
-    if is_agreed and migrate and machine.in_force < machine.version:
+    is_agreed = may_activate_release(server, founding=founding)
+    if is_agreed and migrate and machine.active < machine.version:
         await server._upgrade(machine.version, founding=founding)  # noqa: SLF001 - of this package
     # Some schema is needed at once: else the first command might come from the next release.
-    is_due = is_agreed and machine.in_force == machine.version and not machine.is_in_force
+    is_due = is_agreed and machine.active == machine.version and not machine.is_active
     if is_due or machine.schema is None:
         await server.propose(machine.encode_schema())

@@ -14,9 +14,9 @@ import quorum
 from benchmarks.cluster import free_ports
 from quorum import Unavailable, blocking, command, migration
 from quorum.net import client_port
+from quorum.remote import channel, service
+from quorum.remote import client as client_module
 from quorum.sqlite import Database
-from quorum.trio.remote import channel, service
-from quorum.trio.remote import client as client_module
 from tests.quorum.sqlite.shop import until
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)

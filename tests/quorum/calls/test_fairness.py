@@ -6,8 +6,8 @@ import trio
 from quorum import Config, Unavailable, open_session
 from quorum.batteries import Counter
 from quorum.errors import NotLeader
+from quorum.replica import replica as replica_module
 from quorum.testing import open_cluster
-from quorum.trio import replica as replica_module
 
 ROUNDS = 4
 

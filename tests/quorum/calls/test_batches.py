@@ -18,17 +18,17 @@ from attrs import define, evolve, field
 
 import quorum
 from quorum import NOW, Moment, aio, blocking, command, encode
+from quorum.calls import batches
 from quorum.machine import sessions
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
 from quorum.net.connection import Connection
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
+from quorum.remote import protocol, service
 from quorum.testing import simulate
 from quorum.testing.cluster import open_cluster
-from quorum.trio import batches
-from quorum.trio.remote import protocol, service
+from tests.quorum.calls.test_slow_calls import MAY_END, Sales, parts, sales
 from tests.quorum.sqlite.shop import ADD, Shop, apply, closed, names, run, start
-from tests.quorum.trio.test_slow_calls import MAY_END, Sales, parts, sales
 
 MARK: ContextVar[int] = ContextVar("mark", default=0)
 
@@ -221,7 +221,7 @@ async def test_requests_are_limited_in_bytes(kind):
 @both
 async def test_results_have_their_own_limits(kind, monkeypatch):
     """Together they fit neither into a reply nor into the limit of one result."""
-    monkeypatch.setattr("quorum.trio.replica.RESULT_BYTES_MAX", 400_000)
+    monkeypatch.setattr("quorum.replica.replica.RESULT_BYTES_MAX", 400_000)
     monkeypatch.setattr(protocol, "BODY_BYTES_MAX", 500_000)
     sizes = (300_000, 300_000, *[100_000] * 6, 1, 600_000)
     async with opened(kind) as (notes, _):

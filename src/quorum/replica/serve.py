@@ -17,8 +17,8 @@ from quorum.core.messages import NodeId
 from quorum.errors import ProposalError
 from quorum.log import log_event
 from quorum.net.tls import Tls
+from quorum.replica.replica import Replica, open_replica
 from quorum.settings import load_settings
-from quorum.trio.replica import Replica, open_replica
 from quorum.trio.server import Server
 
 S = TypeVar("S")

@@ -4,7 +4,7 @@ This is the one rule for releases, of replicated objects and of the features of 
 
 Annotations do not say which fields are new. So the log records the schemas of a release: at first
 those of the oldest founder, and then those of each release that all servers run (see
-`quorum.trio.releases`). Meanwhile all releases write commands, results and snapshots in the
+`quorum.calls.releases`). Meanwhile all releases write commands, results and snapshots in the
 recorded schemas. A newer release leaves out the fields that it has added, and refuses values that
 the older one could not read. A release that would read stored values differently does not run.
 Neither does one that lacks anything recorded, be it older or newer: the others may use that at any
@@ -83,11 +83,11 @@ def _refusal(key: str, place: str, problem: str, *, is_backup: bool) -> MachineT
         return MachineTooOld(f"in this release {what} {problem}; nothing was restored")
     return MachineTooOld(
         f"in this release {what} {problem}. This server stops, and its data is intact: start it "
-        f"with the release that the cluster has put in force, or with one that only adds to that"
+        f"with the release that the cluster has activated, or with one that only adds to that"
     )
 
 
-class SchemaInForce:
+class ActiveSchema:
     """Translates between the schemas of this release and those that the cluster has recorded."""
 
     def __init__(self, data: bytes, own: Schemas) -> None:
@@ -109,10 +109,10 @@ class SchemaInForce:
         """The `release_of` the recorded schemas."""
         return release_of(self.recorded)
 
-    def check(self, previous: SchemaInForce | None = None, *, is_backup: bool = False) -> None:
+    def check(self, previous: ActiveSchema | None = None, *, is_backup: bool = False) -> None:
         """Raise `MachineTooOld` unless this release has all of the recorded one, unchanged.
 
-        `previous` was in force before. The fields that it lacks were filled with our defaults.
+        `previous` was active before. The fields that it lacks were filled with our defaults.
         Of a backup, only the parts of the state that both have count: its commands never run.
         """
         for key in () if self.is_own else sorted(self.recorded):
@@ -123,7 +123,7 @@ class SchemaInForce:
                 raise _refusal(key, place, problem, is_backup=is_backup)
 
     def _unsafe_changes(
-        self, key: str, previous: SchemaInForce | None, *, replays: bool
+        self, key: str, previous: ActiveSchema | None, *, replays: bool
     ) -> Iterator[tuple[str, str]]:
         if key not in self:
             yield "", "is missing"

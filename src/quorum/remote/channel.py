@@ -11,6 +11,8 @@ from typing import Any, Final
 
 import trio
 
+from quorum.calls.batches import CallBatch
+from quorum.calls.retry import FinalError
 from quorum.core.messages import ClusterId, Members
 from quorum.errors import (
     ClusterRecovered,
@@ -28,10 +30,8 @@ from quorum.errors import (
 from quorum.net.client_port import introduce, keep_alive
 from quorum.net.connection import Connection
 from quorum.net.tls import Tls
-from quorum.trio.batches import Batch
+from quorum.remote import protocol
 from quorum.trio.futures import Waiter
-from quorum.trio.remote import protocol
-from quorum.trio.retry import FinalError
 from quorumkit.addresses import parse_address
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
@@ -57,7 +57,7 @@ class _Line:
         self.dialled = trio.Event()
         self.scope = trio.CancelScope()
         self.waiters: dict[int, Waiter] = {}
-        self.batches: dict[int, Batch] = {}
+        self.batches: dict[int, CallBatch] = {}
         """The batches under way, which may be answered in parts."""
         self.reads: set[int] = set()
         """The reads and upgrades under way, by number. The end would stop their work."""
@@ -136,7 +136,7 @@ class Channel:
         self._line: _Line | None = None
 
     async def request(
-        self, view: View, seconds: float, *fields: object, batch: Batch | None = None
+        self, view: View, seconds: float, *fields: object, batch: CallBatch | None = None
     ) -> Any:
         """Make one attempt with a timeout, and return its result.
 
@@ -163,7 +163,7 @@ class Channel:
         view: View,
         seconds: float,
         fields: tuple[object, ...],
-        batch: Batch | None,
+        batch: CallBatch | None,
     ) -> Any:
         deadline = trio.current_time() + seconds
         await trio.lowlevel.checkpoint()

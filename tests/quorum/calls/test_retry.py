@@ -1,4 +1,4 @@
-"""Tests of quorum.trio.retry: attempts follow each other until one succeeds, or time is over."""
+"""Tests of quorum.calls.retry: attempts follow each other until one succeeds, or time is over."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from quorum import (
     Superseded,
     Unavailable,
 )
-from quorum.trio.retry import FinalError, retry
+from quorum.calls.retry import FinalError, retry
 
 
 def attempts(*outcomes):

@@ -16,6 +16,8 @@ import cbor2
 import trio
 from attrs import evolve
 
+from quorum.calls.batches import BATCH_CALLS_MAX, MOMENTS_MAX
+from quorum.calls.releases import encode_at_once, encode_call
 from quorum.codec import pack_mark
 from quorum.core.messages import Index
 from quorum.errors import (
@@ -32,16 +34,14 @@ from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
 from quorum.net.tcp import TcpLinks
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
-from quorum.objects.commands import Command, Path
+from quorum.objects.commands import CommandMethod, Path
 from quorum.objects.failures import details_of
 from quorum.objects.replicated_object import Replicated, part_of
 from quorum.objects.tuples import dumps_with_tuples
+from quorum.remote import protocol
+from quorum.remote.answers import Answers
+from quorum.remote.methods import find_query
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorum.trio.batches import BATCH_CALLS_MAX, MOMENTS_MAX
-from quorum.trio.releases import encode_at_once, encode_call
-from quorum.trio.remote import protocol
-from quorum.trio.remote.answers import Answers
-from quorum.trio.remote.methods import find_query
 from quorum.trio.server import Server, call_meters, open_current_snapshot, watch_turn
 from quorumkit.bridge.callers import Facade
 from quorumkit.nursery import background_tasks
@@ -238,7 +238,7 @@ class Service:
                 room, moments = room - len(own), moments + takes_moment
         return join_calls(encoded)
 
-    def _command(self, call: bytes) -> tuple[Path, Command, tuple[()], dict[str, Any]]:
+    def _command(self, call: bytes) -> tuple[Path, CommandMethod, tuple[()], dict[str, Any]]:
         name, plain, schema, is_untyped = _decode_call(call)
         path, command = self._machine.find_by_name(name)
         if is_untyped:

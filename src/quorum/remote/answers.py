@@ -8,9 +8,9 @@ from typing import Any
 
 import trio
 
-from quorum.trio.batches import BATCH_BYTES_MAX
+from quorum.calls.batches import BATCH_BYTES_MAX
+from quorum.remote import protocol
 from quorum.trio.counters import CallMeter
-from quorum.trio.remote import protocol
 
 
 class Answers:

@@ -17,6 +17,10 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeV
 import trio
 from attrs import frozen
 
+from quorum.calls.batches import Batches, CallBatch, QueuedCall
+from quorum.calls.retry import FinalError, retry
+from quorum.calls.session import LazySession
+from quorum.calls.undo import Claim, Claims
 from quorum.codec import unpack_mark
 from quorum.core.messages import Index, Members, NodeId, Term
 from quorum.errors import (
@@ -30,18 +34,14 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.net.tls import Tls
-from quorum.objects.commands import Command, Path, command_of
+from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.objects.failures import as_own_type
+from quorum.remote import protocol
+from quorum.remote.channel import Channel, View, closed
+from quorum.remote.methods import check_query, describe
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
-from quorum.trio.batches import Batch, Batches, Call
 from quorum.trio.counters import CallMeter
-from quorum.trio.remote import protocol
-from quorum.trio.remote.channel import Channel, View, closed
-from quorum.trio.remote.methods import check_query, describe
-from quorum.trio.retry import FinalError, retry
-from quorum.trio.session import LazySession
-from quorum.trio.undo import Claim, Claims
 from quorumkit.addresses import address_list
 from quorumkit.nursery import shielded_tasks
 from quorumkit.system import require_trio
@@ -89,11 +89,11 @@ class _Calls:
         self.patient_writes = batches(partial(self._write, patient=True), writes=True)
         self.reads = batches(self._read, writes=False)
 
-    async def _write(self, batch: Batch, *, patient: bool) -> None:
+    async def _write(self, batch: CallBatch, *, patient: bool) -> None:
         attempt = partial(self.attempt, "propose", batch=batch)
         await self.session.propose(b"", via=attempt, patient=patient, waited=batch.waited)
 
-    async def _read(self, batch: Batch) -> None:
+    async def _read(self, batch: CallBatch) -> None:
         request = "read", os.urandom(protocol.READ_ID_BYTES)
         attempt = partial(self.channel.request, self.view, self.timeout, *request, batch=batch)
         await self.retry(attempt, writes=False, waited=batch.waited)
@@ -117,13 +117,13 @@ class Client:
         """Apply a command exactly once, and return its result; see `Replica.do` for the errors."""
         return await self._write(command, args, kwargs).result()
 
-    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
         command_of(command)  # raises if it is not marked
         calls = self._calls
         known = describe(calls.root, self._path, command)
         request = known.encode_request(self._path, args, kwargs)
         batches = calls.patient_writes if self._patient else calls.writes
-        return Call(batches, partial(_result_of_write, known), request, known)
+        return QueuedCall(batches, partial(_result_of_write, known), request, known)
 
     async def do_or_undo(
         self,
@@ -145,11 +145,11 @@ class Client:
         """
         return await self._read(query, args, kwargs).result()
 
-    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
+    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
         check_query(query)
         known = describe(self._calls.root, self._path, query)
         request = known.encode_request(self._path, args, kwargs)
-        return Call(self._calls.reads, known.client_result, request)
+        return QueuedCall(self._calls.reads, known.client_result, request)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
@@ -248,7 +248,7 @@ class Client:
         return index
 
 
-def _result_of_write(command: Command, answer: bytes) -> Any:
+def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
     try:
         return command.client_result(answer)
     except TypeError as error:

@@ -17,6 +17,11 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, T
 from attrs import evolve
 from trio import current_time, move_on_at
 
+from quorum.calls.batches import Batches, CallBatch, QueuedCall
+from quorum.calls.releases import activate_release, encode_at_once, encode_call
+from quorum.calls.retry import FinalError, indeterminate, retry
+from quorum.calls.session import LazySession
+from quorum.calls.undo import Claim, Claims, open_claims
 from quorum.config import Config, tuned
 from quorum.core.messages import Index, NodeId
 from quorum.errors import ConfigError, StateDiffers, Stopped, Unavailable
@@ -29,15 +34,10 @@ from quorum.objects.expiring import Expiring
 from quorum.objects.object_graph import SCALARS, field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.pending.futures import differs
+from quorum.remote.service import accept_clients
+from quorum.replica.expiry import expire_while_leading
 from quorum.storage import Storage
-from quorum.trio.batches import Batch, Batches, Call
-from quorum.trio.expiry import expire_while_leading
-from quorum.trio.releases import encode_at_once, encode_call, put_in_force
-from quorum.trio.remote.service import accept_clients
-from quorum.trio.retry import FinalError, indeterminate, retry
 from quorum.trio.server import Server, call_meters, open_server, watch_turn
-from quorum.trio.session import LazySession
-from quorum.trio.undo import Claim, Claims, open_claims
 from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
@@ -106,13 +106,13 @@ class Replica(Generic[S]):
         """
         return await self._write(command, args, kwargs).result()
 
-    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
         session = self._session
         known = session.machine.find(self._path, command)
         call = self._path, known, args, kwargs
         batches = session.patient_writes if self._patient else session.writes
         request = encode_at_once(session.machine, *call) or call
-        return Call(batches, known.decode_result, request, known)
+        return QueuedCall(batches, known.decode_result, request, known)
 
     async def do_or_undo(
         self,
@@ -158,9 +158,9 @@ class Replica(Generic[S]):
             f"query is so slow, raise the `timeout` of `open_replica`"
         )
 
-    def _read(self, question: Callable[..., R], args: Any, kwargs: Any) -> Call[R]:
+    def _read(self, question: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
         """Return the call for a machine without a thread. With one, each query needs a task."""
-        return Call(self._session.reads, lambda _: self._ask(question, args, kwargs))
+        return QueuedCall(self._session.reads, lambda _: self._ask(question, args, kwargs))
 
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -279,7 +279,7 @@ class LocalClient:
     def _propose(self, request: bytes) -> Awaitable[Any]:
         return _until_stopped(self.server.propose, request)
 
-    async def _write(self, batch: Batch, *, patient: bool) -> None:
+    async def _write(self, batch: CallBatch, *, patient: bool) -> None:
         first, waited = batch.calls[0], batch.waited
 
         async def catch_up() -> None:
@@ -295,7 +295,7 @@ class LocalClient:
         answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
         batch.settle(enumerate(answer if len(batch.calls) > 1 else [answer]))
 
-    async def _read(self, batch: Batch) -> None:
+    async def _read(self, batch: CallBatch) -> None:
         await self.read_barrier()
         batch.settle(enumerate([b""] * len(batch.calls)))
 
@@ -382,7 +382,7 @@ async def open_replica(
         open_claims(timeout) as claims,
     ):
         session = LocalClient(server, machine, random or Random(), claims, bytes_max)
-        nursery.start_soon(put_in_force, server, machine)
+        nursery.start_soon(activate_release, server, machine)
         machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))

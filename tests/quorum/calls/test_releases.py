@@ -38,11 +38,11 @@ from quorum import (
     open_server,
 )
 from quorum.batteries import Value
+from quorum.calls.releases import POLL_SECONDS
+from quorum.calls.retry import retry
 from quorum.machine import session_snapshot
 from quorum.objects.commands import command_of
 from quorum.objects.object_snapshot import plain_fields
-from quorum.trio.releases import POLL_SECONDS
-from quorum.trio.retry import retry
 from quorumkit.nursery import background_tasks
 
 NAMES = ("ann", "bob", "cem")
@@ -210,7 +210,7 @@ async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, a
     assert ["first", "second", "third"] == await cluster.names()
 
 
-async def test_a_server_cannot_go_back_once_the_release_is_in_force(autojump_clock):
+async def test_a_server_cannot_go_back_once_the_release_is_active(autojump_clock):
     """The others may write a new value at any time, which would stop all old servers at once."""
 
     async def go_back() -> None:
@@ -278,7 +278,7 @@ async def test_a_new_field_that_changes_too_early_is_not_saved(nursery, autojump
 
 
 async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster, autojump_clock):
-    """The server neither knows the leader then, nor the version in force."""
+    """The server neither knows the leader then, nor the active version."""
     await cluster.start(New, "ann", "bob")
     with pytest.raises(ChangeRefused):
         await cluster.replicas["ann"].server.upgrade(2)

@@ -22,6 +22,7 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
+from quorum.calls.retry import FinalError, pauses, retry, unavailable, within
 from quorum.errors import (
     AppliedWithoutResult,
     CommandFailed,
@@ -41,7 +42,6 @@ from quorum.machine.session_requests import (
     keep_alive_request,
     open_request,
 )
-from quorum.trio.retry import FinalError, pauses, retry, unavailable, within
 
 Propose: TypeAlias = Callable[[bytes], Awaitable[Any]]
 """Makes one attempt to have a command applied, at the server that is believed to lead."""

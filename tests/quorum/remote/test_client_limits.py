@@ -9,12 +9,12 @@ import trio
 
 import quorum
 from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
+from quorum.calls import batches
 from quorum.net import client_port, connection
 from quorum.net.framing import PREFIX
-from quorum.trio import batches
-from quorum.trio.remote import answers, channel, protocol
+from quorum.remote import answers, channel, protocol
 from tests.quorum.net.test_tls import Issuer
-from tests.quorum.trio.test_client import App, Servers
+from tests.quorum.remote.test_client import App, Servers
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from quorum.cli.app import main
 from quorum.net import client_port
 from quorum.net.framing import frame
 from quorum.objects.commands import encode
-from quorum.trio.remote import channel, protocol, service
+from quorum.remote import channel, protocol, service
 from tests.quorum.net.test_tls import Issuer
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)

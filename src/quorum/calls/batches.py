@@ -19,7 +19,7 @@ from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_resch
 from quorum.errors import CommandFailed, Indeterminate
 from quorum.machine.state_machine import Failed, WithoutResult, error_of
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
-from quorum.objects.commands import Command
+from quorum.objects.commands import CommandMethod
 from quorum.objects.failures import as_own_type
 from quorum.pending.futures import Result
 from quorum.trio.counters import CANCELLED, CallMeter
@@ -38,10 +38,10 @@ MOMENTS_MAX: Final = 1
 """The commands in one batch that take a `Moment`. It has the index of the entry, and is unique."""
 
 
-class Call(Generic[R]):
+class QueuedCall(Generic[R]):
     """One call. A task of trio awaits its `result`, and other callers `start` it with a reply."""
 
-    batch: Batch
+    batch: CallBatch
     _outcome: Any
 
     def __init__(
@@ -49,7 +49,7 @@ class Call(Generic[R]):
         batches: Batches,
         finish: Callable[[Any], R],
         request: Any = GAP,
-        command: Command | None = None,
+        command: CommandMethod | None = None,
     ) -> None:
         """`finish` makes the result from the answer. A `request` that is not bytes stays alone."""
         self._batches, self._finish, self.request, self.command = batches, finish, request, command
@@ -110,7 +110,7 @@ class Call(Generic[R]):
             self._reply(outcome)
 
     async def _perform_alone(self) -> None:
-        batch = Batch(self._batches, self)
+        batch = CallBatch(self._batches, self)
         try:
             if self.command is not None:
                 await trio.lowlevel.checkpoint_if_cancelled()
@@ -124,14 +124,14 @@ class Call(Generic[R]):
         return Abort.SUCCEEDED
 
 
-class Batch:
+class CallBatch:
     """The calls that are sent together."""
 
     scope: trio.CancelScope | None = None
     """The scope of its own task, once that has begun."""
     has_cancelled_call = False
 
-    def __init__(self, batches: Batches, first: Call[Any]) -> None:
+    def __init__(self, batches: Batches, first: QueuedCall[Any]) -> None:
         self._batches = batches
         self.calls, first.batch = [first], self
         self.began = trio.current_time()
@@ -178,7 +178,7 @@ def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
     return as_own_type(error) if isinstance(error, CommandFailed) else error
 
 
-_MOVED: Final[Call[Any]] = Call.__new__(Call)
+_MOVED: Final[QueuedCall[Any]] = QueuedCall.__new__(QueuedCall)
 """Takes the place of a call that has moved to another batch."""
 _MOVED.is_over = True
 
@@ -199,7 +199,7 @@ class Batches:
     def __init__(
         self,
         nursery: trio.Nursery,
-        perform: Callable[[Batch], Awaitable[None]],
+        perform: Callable[[CallBatch], Awaitable[None]],
         closed: Callable[[bool], Exception],
         *,
         meter: CallMeter,
@@ -209,7 +209,7 @@ class Batches:
         self._nursery, self._perform, self._closed = nursery, perform, closed
         self.meter = meter
         self._writes, self._bytes_max = writes, bytes_max
-        self._open: Batch | None = None
+        self._open: CallBatch | None = None
         """The batch that takes further calls."""
         self._room = 0.0
         self._moments = 0
@@ -221,7 +221,7 @@ class Batches:
         """True if calls come one at a time: none is under way, and the last one was alone."""
         return self._was_alone and not self._running and self._open is None
 
-    def add(self, call: Call[Any]) -> None:
+    def add(self, call: QueuedCall[Any]) -> None:
         """Add a call to the open batch if it fits, or else to a new one."""
         command, batch = call.command, self._open
         is_alone = type(call.request) is not bytes or (command is not None and command.is_alone)
@@ -238,18 +238,21 @@ class Batches:
             self._room -= size
             self._moments += moments
             return
-        batch, room = self._start(Batch(self, call)), min(BATCH_BYTES_MAX, self._bytes_max) - size
+        batch, room = (
+            self._start(CallBatch(self, call)),
+            min(BATCH_BYTES_MAX, self._bytes_max) - size,
+        )
         if room > 0:
             self._open, self._room, self._moments = batch, room, int(moments)
 
-    def repeat_alone(self, call: Call[Any], began: float) -> None:
+    def repeat_alone(self, call: QueuedCall[Any], began: float) -> None:
         """Send a call again, within its timeout."""
         if self._nursery.cancel_scope.cancel_called:
             call.end(Error(self._closed(False)), call.batch.waited)
         else:
-            self._start(Batch(self, call)).began = began
+            self._start(CallBatch(self, call)).began = began
 
-    async def perform(self, batch: Batch) -> None:
+    async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""
         self._was_alone = len(batch.calls) == 1
         self._running += 1
@@ -263,13 +266,13 @@ class Batches:
         finally:
             self._running -= 1
 
-    def _start(self, batch: Batch) -> Batch:
+    def _start(self, batch: CallBatch) -> CallBatch:
         if self._nursery.cancel_scope.cancel_called:
             raise self._closed(False)
         self._nursery.start_soon(self._run, batch)
         return batch
 
-    async def _run(self, batch: Batch) -> None:
+    async def _run(self, batch: CallBatch) -> None:
         if batch is self._open:
             self._open = None
         batch.calls = [call for call in batch.calls if not call.is_over]

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any, get_args, get_origin, get_type_hints
 
 from quorum.errors import MachineTooOld
-from quorum.objects.commands import Command, Path, marked
+from quorum.objects.commands import CommandMethod, Path, marked
 from quorum.objects.migrations import is_migration
 from quorum.objects.replicated_object import Replicated, part_of
 
@@ -20,7 +20,7 @@ CONTAINER_QUERIES = ("__len__", "__contains__", "__getitem__")
 
 
 @lru_cache(CACHED_MAX)
-def describe(root: Any, path: Path, method: Callable[..., Any]) -> Command:
+def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod:
     """Return the converter for a method of the part at `path`, in an object of the type `root`.
 
     Without a type (None), the type variables of a generic class stand for plain values.
@@ -28,7 +28,7 @@ def describe(root: Any, path: Path, method: Callable[..., Any]) -> Command:
     annotation = root
     for name in path:
         annotation = annotation and get_type_hints(get_origin(annotation) or annotation).get(name)
-    known = marked(method) or Command(method, method.__name__, 1, {}, 1)
+    known = marked(method) or CommandMethod(method, method.__name__, 1, {}, 1)
     generic = get_origin(annotation)
     if generic is None or method.__name__ not in vars(generic):
         return known
@@ -50,7 +50,7 @@ def check_query(query: Callable[..., Any]) -> None:
         )
 
 
-def find_query(machine: Replicated[Any], name: str) -> tuple[Path, Command]:
+def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod]:
     """Return the path and the converter of the query `field.method`.
 
     Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
