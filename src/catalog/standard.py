@@ -16,7 +16,7 @@ from catalog.features.kv import KV
 from catalog.features.local import LOCAL
 from catalog.features.services import SERVICES
 from catalog.features.sessions import SESSIONS
-from catalog.node.feature import Feature, check_features
+from catalog.node.feature import Feature
 from catalog.node.open import open_node
 from catalog.node.running import Reloader
 
@@ -34,7 +34,6 @@ STANDARD: Final = (
 
 def standard_with(*features: Feature) -> tuple[Feature, ...]:
     """Return `STANDARD` and these features; one that only has other settings takes its place."""
-    check_features(features)
     chosen = list(STANDARD)
     for feature in features:
         for place, usual in enumerate(STANDARD):

@@ -62,7 +62,3 @@ async def restore(
         finally:
             with trio.CancelScope(shield=True):
                 await storage.close()
-
-
-if __name__ == "__main__":  # a script for release 0.2 must not appear to succeed
-    raise SystemExit("nothing was done: use the command `quorum backup`")

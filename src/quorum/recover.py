@@ -34,7 +34,3 @@ async def recover(storage: Storage, members: Members, *, first_index: Index | No
     finally:
         with trio.CancelScope(shield=True):
             await storage.close()
-
-
-if __name__ == "__main__":  # a script for release 0.2 must not appear to succeed
-    raise SystemExit("nothing was done: use the command `quorum recover`")

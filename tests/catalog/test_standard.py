@@ -29,13 +29,6 @@ async def test_no_feature_is_dropped_because_of_its_name(agents, features):
             pass
 
 
-@pytest.mark.parametrize("wrong", [local, STANDARD], ids=["not called", "not unpacked"])
-def test_only_features_are_accepted(wrong):
-    """The function `local` is easily taken for the feature `LOCAL`."""
-    with pytest.raises(TypeError, match="is not a `Feature`"):
-        standard_with(wrong)
-
-
 @pytest.mark.parametrize(
     ("make", "name", "value"),
     [

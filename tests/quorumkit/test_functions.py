@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorumkit.functions import is_async, is_deferred
+from quorumkit.functions import is_deferred
 
 
 def plain() -> Iterator[int]:
@@ -29,9 +29,7 @@ async def async_generator() -> AsyncIterator[int]:
 
 @pytest.mark.parametrize("function", [plain, generator, coroutine, async_generator])
 def test_the_kind_of_a_function_is_seen_through_what_wraps_it(function: Any) -> None:
-    """A decorator, a partial and an object with `__call__` are judged as the function is."""
+    """A decorated function and a partial are judged as the function is."""
     decorated = wraps(function)(lambda: function())  # noqa: PLW0108 - it hides the kind
-    an_object = type("Handler", (), {"__call__": function})()
-    for each in function, decorated, partial(function), an_object:
+    for each in function, decorated, partial(function):
         assert is_deferred(each) == (function is not plain)
-        assert is_async(each) == (function in (coroutine, async_generator))

@@ -203,14 +203,12 @@ def test_states_that_differ_are_reported_with_command_field_and_causes():
     assert CAUSES in said
 
 
-def test_an_instance_or_an_asyncio_workload_gets_a_clear_error():
-    """The errors replace Python's less helpful ones."""
+def test_an_asyncio_workload_gets_a_clear_error():
+    """The error replaces a less helpful one of Python."""
 
     async def foreign(client):
         await asyncio.sleep(0.1)
 
-    with pytest.raises(TypeError, match="give the class Counter, not an object of it"):
-        simulate(Counter(), workload=count)  # type: ignore[arg-type]
     assert "a workload runs on trio, not on asyncio" in found_in(Counter, foreign)
 
 
@@ -618,10 +616,6 @@ class Unsavable:
 def test_a_state_that_cannot_be_saved_is_found():
     """A server would only log that, and go on."""
 
-    class Text(Counter):
-        def snapshot(self):
-            return str(self.total)
-
     class Broken(Counter):
         def state_digest(self):
             return b"%d" % self.total
@@ -629,7 +623,6 @@ def test_a_state_that_cannot_be_saved_is_found():
         def snapshot(self):
             raise LookupError("not yet")
 
-    assert "`snapshot` has returned text" in found_in(Text)
     assert re.search(r"LookupError in snapshot, line \d+: not yet", found_in(Broken))
     assert "things" in found_in(Unsavable, lambda client: client.replica.do(Unsavable.keep))
 
@@ -656,7 +649,6 @@ def test_a_server_that_stops_fails_the_run():
 
 def test_mistakes_in_the_arguments_get_clear_errors():
     """Each of them would otherwise pass unnoticed, or look like a difference between replicas."""
-    shared = Counter()
 
     async def invariant(counter):
         assert counter.total < 0
@@ -664,11 +656,9 @@ def test_mistakes_in_the_arguments_get_clear_errors():
     class Duck:
         snapshot = restore = apply = None
 
-    with pytest.raises(TypeError, match="the same object each time"):
-        simulate(lambda: shared, workload=count)
     with pytest.raises(TypeError, match="define it with `def`"):
         simulate(Counter, workload=count, invariant=invariant)
-    with pytest.raises(ConfigError, match="does not inherit"):
+    with pytest.raises(ConfigError, match=r"is not a quorum\.StateMachine"):
         simulate(Duck, workload=count)
     assert "returned False" in found_in(Counter, invariant=lambda counter: counter.total < 5)
     assert "or `await`" in found_in(Counter, invariant=lambda one: invariant(counter=one))

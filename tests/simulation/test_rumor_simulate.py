@@ -85,14 +85,6 @@ def test_one_seed_can_be_repeated(monkeypatch):
     assert len(starts) >= 5
 
 
-def test_one_application_for_all_members_is_refused():
-    """The members would share their state, and so agree without any gossip."""
-    shared = Presence()
-
-    with pytest.raises(SimulationFailed, match="the same object each time"):
-        simulate(lambda: shared, outcome=lambda running: True)
-
-
 def test_the_outcome_may_be_omitted():
     """As in the other two simulations."""
     assert simulate(Presence, seeds=[1], seconds=0, members=1)["completed"] == 1

@@ -115,14 +115,14 @@ class Registry(ABC):
 
         `ask(query)` returns the result together with its index and its age.
         """
-        return (await self.ask(_checked(query))).value
+        return (await self.ask(query)).value
 
     def watch(self, query: Query[T]) -> AsyncIterator[T]:
         """Return an iterator over the result of a query: the present one, then each new one.
 
         Results between two steps of the iterator are skipped. While no server answers, it waits.
         """
-        return Results(self, _checked(query))
+        return Results(self, query)
 
     def subscribe(
         self, table: BaseTable[T, Any], index: str = "", value: str = "", /
@@ -186,15 +186,6 @@ class Registry(ABC):
         info = await self.ask(Info())
         fields = attrs.asdict(info, recurse=False)
         return {**fields, "agent": info.agent.value, "peers": dict(info.peers)}
-
-
-def _checked(query: Query[T]) -> Query[T]:
-    if not isinstance(query, Request):
-        raise TypeError(
-            f"expected an object of a subclass of catalog.Query, not {query!r:.200}; send a "
-            f"command with `do`"
-        )
-    return query
 
 
 class Scoped(Registry):

@@ -20,7 +20,7 @@ from catalog.cluster.membership import open_membership
 from catalog.cluster.settings import AUTOPILOT_TABLE, SetAutopilotConfig
 from catalog.config.agent import AgentConfig
 from catalog.config.tls import Trust
-from catalog.node.feature import Feature, check_features, requests_of
+from catalog.node.feature import Feature, requests_of
 from catalog.node.running import Reloader, RunningNode, kernel_requests
 from catalog.node.server import ServerPlan
 from catalog.rpc.network import Network
@@ -69,7 +69,6 @@ async def compose(
         AgentFailed: the server had to stop; the block was cancelled.
 
     """
-    check_features(features)
     random = random or Random()
     versions = FeatureSet((CLUSTER, *features)).supported
     requests = requests_of(kernel_requests(), features)

@@ -60,16 +60,6 @@ class Feature:
             raise ConfigError(f"the name of a feature cannot contain ',' or ':': {self.name!r}")
 
 
-def check_features(features: Iterable[object]) -> None:
-    """Raise `TypeError` unless each of these is a `Feature`."""
-    for feature in features:
-        if not isinstance(feature, Feature):
-            raise TypeError(
-                f"{feature!r:.100} is not a `Feature`: put a table or a command into one, call a "
-                "function that makes one, or unpack several with `*`"
-            )
-
-
 def requests_of(
     kernel: Iterable[type[Request[Any]]], features: Sequence[Feature]
 ) -> tuple[type[Request[Any]], ...]:

@@ -118,11 +118,6 @@ _FOR_ENCODING = CommandFormat({})
 
 def encode(command: Command[Any]) -> bytes:
     """Return a command as the payload of a log entry; raise `ProtocolError` if it is too large."""
-    if not isinstance(command, Command):
-        raise TypeError(
-            f"expected an object of a subclass of catalog.Command, not {command!r:.200}; send a "
-            f"query with `read`"
-        )
     return dumps(command, _FOR_ENCODING, bytes_max=COMMAND_BYTES_MAX)
 
 

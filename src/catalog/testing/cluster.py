@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from hashlib import sha256
 from random import Random
 from typing import Final, TypeAlias, TypeVar
@@ -301,25 +301,8 @@ def _raising_logged_faults() -> Iterator[None]:
     log = logging.getLogger("catalog")
     log.addFilter(note)
     try:
-        with _logging_errors(log):
-            yield
+        yield
     finally:
         log.removeFilter(note)
         if faults and (cause := faults[0].exc_info):
             raise AssertionError(f"{faults[0].getMessage()}: {cause[1]!r}") from cause[1]
-
-
-@contextmanager
-def _logging_errors(log: logging.Logger) -> Iterator[None]:
-    """Let errors reach a logger that the application has turned off, as `dictConfig` does."""
-    with ExitStack() as stack:
-        if log.disabled:
-            stack.callback(setattr, log, "disabled", log.disabled)
-            log.disabled = False
-        if log.getEffectiveLevel() > logging.ERROR:
-            stack.callback(log.setLevel, log.level)
-            log.setLevel(logging.ERROR)
-        if log.manager.disable >= logging.ERROR:
-            stack.callback(logging.disable, log.manager.disable)
-            logging.disable(logging.WARNING)
-        yield

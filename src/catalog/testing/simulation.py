@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import warnings
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
-from attrs import define, field, frozen
+from attrs import frozen
 
 from catalog.errors import Indeterminate, SessionLost, Unavailable
-from catalog.node.feature import Feature, check_features
+from catalog.node.feature import Feature
 from catalog.node.running import RunningNode
-from catalog.store.write import Write
 from catalog.testing.cluster import Cluster, Configure, open_cluster
 from quorumkit.simulation.faults import describe_partition, disturb
 from quorumkit.simulation.run import Run, describe, objection
@@ -74,12 +72,9 @@ def simulate(
     require_valid(seconds=seconds, servers=servers)
     if clients < 0:
         raise ValueError(f"clients is {clients}, must not be negative")
-    check_features(features)
-    commands = _Commands()
 
     async def play(run: Run) -> None:
         async def work(node: RunningNode) -> None:
-            commands.observe(node)
             await run.repeat(partial(workload, node), pause=PAUSE_SECONDS)
 
         async with open_cluster(
@@ -98,45 +93,10 @@ def simulate(
             await run.finish(patience=FINISH_SECONDS)
             await trio.sleep_until(calm)
             await cluster.settle()
-            commands.stop_observing()
             if outcome and (error := await objection(outcome, await cluster.leader())):
                 run.fail(f"Outcome: {describe(error)}", error)
 
-    counts = run_seeds(play, seeds, expected=EXPECTED)
-    if commands.last_refusal and not commands.any_succeeded:  # a workload may also only read
-        last = f"the last one was refused with {commands.last_refusal}"
-        warnings.warn(
-            f"no command succeeded in any run, so little was tested; {last}", stacklevel=2
-        )
-    return counts
-
-
-@define
-class _Commands:
-    """What became of the commands that the workloads sent."""
-
-    any_succeeded: bool = False
-    last_refusal: str = ""
-    _observed: list[RunningNode] = field(factory=list)
-
-    def observe(self, node: RunningNode) -> None:
-        """Note the outcomes of a node's commands. Its own writes do not pass through `ask`."""
-        ask = node.ask
-
-        async def observed(request: Any) -> Any:
-            answer = await ask(request)
-            if isinstance(request, Write) and node in self._observed:
-                self.any_succeeded |= any(one.ok for one in (answer, *answer.parts))
-                if not answer.ok:
-                    self.last_refusal = f"{answer.refusal}: {answer.detail}"
-            return answer
-
-        node.ask = observed  # type: ignore[method-assign]
-        self._observed.append(node)
-
-    def stop_observing(self) -> None:
-        """Ignore further commands on the present nodes: they come from the outcome."""
-        self._observed.clear()
+    return run_seeds(play, seeds, expected=EXPECTED)
 
 
 @frozen

@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from inspect import isasyncgen, iscoroutine, isgenerator
+from inspect import iscoroutine
 from logging import ERROR, WARNING
 from math import inf
 from threading import get_ident
@@ -200,8 +200,6 @@ def _call(job: ThreadJob, token: Token) -> None:
     if iscoroutine(result := job(token)):
         result.close()
         raise TypeError("the job is async, and did not run: take its lock from `quorum.aio`")
-    if isgenerator(result) or isasyncgen(result):
-        raise TypeError("the job is a generator, and did not run: write it without `yield`")
 
 
 def _in_task(job: AsyncJob) -> AsyncJob:

@@ -7,7 +7,6 @@ run (`Entries.stamps`), and so is each command's index.
 
 from __future__ import annotations
 
-import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import Context
@@ -29,7 +28,7 @@ from quorum.errors import (
 )
 from quorum.log import log_event
 from quorum.machine.local_errors import describe, raise_if_local
-from quorumkit.functions import is_async, is_deferred
+from quorumkit.functions import is_deferred
 
 SnapshotData: TypeAlias = bytes | Iterable[bytes]
 """A state as bytes: whole, or in chunks (best of up to 1 MiB) that are made one by one."""
@@ -185,7 +184,10 @@ class StateMachine(ABC):
 
 @runtime_checkable
 class OnDisk(Protocol):
-    """An optional interface of a `StateMachine` that keeps its state in files of its own.
+    """A second base class for a `StateMachine` that keeps its state in files of its own.
+
+    Inherit from it, so that Python reports a missing method. A machine that only has the four
+    methods counts too, because release 0.3 taught that form.
 
     A restart applies only the entries that it lacks, and the log is compacted without a snapshot.
     It runs in a thread. It must store `entries.last` atomically with the changes of each `apply`. A
@@ -223,116 +225,19 @@ class OnDisk(Protocol):
 
 
 def check_usable(machine: object) -> None:
-    """Raise `ConfigError` unless this is a `StateMachine` that a server can run."""
-    if isinstance(machine, type):
-        raise ConfigError(f"the machine is the class {machine.__name__}: give an object of it")
-    kind = type(machine).__name__
-    # `StateMachine.register` would satisfy the first test, but give the class no defaults.
-    if not isinstance(machine, StateMachine) or StateMachine not in type(machine).__mro__:
+    """Raise `ConfigError` for mistakes that a type checker does not find."""
+    if not isinstance(machine, StateMachine):
         raise ConfigError(
-            f"{kind} does not inherit from quorum.StateMachine; nothing was started: write `class "
-            f"{kind}(quorum.StateMachine)`, or use `open_replica` if it has `@command` methods"
+            f"{machine!r:.100} is not a quorum.StateMachine: use `open_replica` if its class has "
+            "`@command` methods"
         )
-    for interface in (StateMachine, CommandMachine, OnDisk):
-        if isinstance(machine, interface):
-            _check_methods(machine, interface)
-    _check_nothing_hidden(machine)
-    _check_wholly_on_disk(machine)
-    if type(machine.version) is not int or not 1 <= machine.version <= VERSIONS_MAX:
+    if not 1 <= machine.version <= VERSIONS_MAX:
+        raise ConfigError(f"version is {machine.version}, must be from 1 to {VERSIONS_MAX}")
+    if is_deferred(machine.snapshot) or is_deferred(machine.state_digest):
         raise ConfigError(
-            f"{kind}.version is {machine.version!r:.100}, must be at least 1 and at most "
-            f"{VERSIONS_MAX}: number the versions of its commands 1, 2, 3 and so on"
+            "`snapshot` and `state_digest` must not `yield`, or they would include later commands: "
+            "copy the state, and return an iterator over that copy"
         )
-    if type(machine.release) is not int or not 0 <= machine.release < 2**64:
-        raise ConfigError(
-            f"{kind}.release is {machine.release!r:.100}, must be a whole number from 0 to "
-            "2**64 - 1, which servers report to their leader: give yours another name"
-        )
-    for name in ("in_thread", "reads_concurrently", "confidential"):
-        if callable(getattr(machine, name)):
-            raise ConfigError(f"{kind}.{name} is a method, must be an attribute: True or False")
-    if not isinstance(machine.digest_format, bytes):
-        raise ConfigError(f"{kind}.digest_format is {machine.digest_format!r:.100}, must be bytes")
-
-
-def _check_methods(machine: object, interface: type) -> None:
-    for name, declared in vars(interface).items():
-        if name.startswith("_") or not inspect.isfunction(declared):
-            continue
-        method, where = getattr(machine, name), f"{type(machine).__name__}.{name}"
-        if not callable(method):
-            raise ConfigError(
-                f"{where} is {method!r:.100}, must be a method as in quorum.{interface.__name__}: "
-                "define it with `def`, or give yours another name"
-            )
-        if is_async(method):
-            raise ConfigError(
-                f"{where} is async, but a machine cannot wait: do the slow work first, then "
-                "propose a command with its result"
-            )
-        if is_deferred(method) and name in ("snapshot", "state_digest"):
-            raise ConfigError(
-                f"{where} is a generator, so it would begin only after further commands, and "
-                "include them: copy the state in it, and return an iterator over that copy"
-            )
-        if is_deferred(method):
-            raise ConfigError(f"{where} is a generator, so it would never run: remove its `yield`")
-        parameters = list(inspect.signature(declared).parameters)[1:]
-        if not _accepts(method, parameters):
-            raise ConfigError(
-                f"{where} cannot be called as `{name}({', '.join(parameters)})`, which a server "
-                f"does: see quorum.{interface.__name__}, or give yours another name"
-            )
-
-
-def _check_wholly_on_disk(machine: StateMachine) -> None:
-    """Refuse a machine that is nearly `OnDisk`: each restart would apply the log to it again."""
-    found = [getattr(machine, name) for name in ("open", "sync") if hasattr(machine, name)]
-    if len(found) == 2 and any(map(callable, found)) and not isinstance(machine, OnDisk):
-        raise ConfigError(
-            f"{type(machine).__name__} has `open` and `sync`, which would never be called: define "
-            "all of `open`, `sync`, `export` and `close` in it (see quorum.OnDisk), or give yours "
-            "other names"
-        )
-
-
-def _check_nothing_hidden(machine: StateMachine) -> None:
-    """Refuse a mixin or a wrapper whose `migrate`, for example, would lose to the default."""
-    kind = type(machine)
-    later_bases = kind.__mro__[kind.__mro__.index(StateMachine) + 1 :]
-    for name, default in vars(StateMachine).items():
-        if name.startswith("_") or inspect.getattr_static(machine, name) is not default:
-            continue
-        for base in later_bases:
-            if name in vars(base):
-                raise ConfigError(
-                    f"{base.__name__}.{name} would be ignored, because quorum.StateMachine has a "
-                    f"default for it: name {base.__name__} first among the base classes"
-                )
-        if _forwards(machine, name):
-            raise ConfigError(
-                f"{kind.__name__}.__getattr__ is never asked for `{name}`, because "
-                f"quorum.StateMachine has a default for it: define `{name}` in {kind.__name__}"
-            )
-
-
-def _forwards(machine: Any, name: str) -> bool:
-    """Return whether the machine has a `__getattr__` that would give something else for a name."""
-    try:
-        theirs, ours = type(machine).__getattr__(machine, name), getattr(machine, name)
-    except (AttributeError, LookupError):
-        return False
-    return bool(getattr(theirs, "__func__", theirs) != getattr(ours, "__func__", ours))
-
-
-def _accepts(method: Callable[..., object], arguments: Sequence[object]) -> bool:
-    try:
-        inspect.signature(method).bind(*arguments)
-    except TypeError:
-        return False
-    except ValueError:  # it is written in C, and has no signature
-        pass
-    return True
 
 
 def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:

@@ -30,36 +30,22 @@ def migration(version: int) -> Callable[[F], F]:
     again, and raises that error.
 
     Raises:
-        TypeError: the version is below 2, or the method is async, a generator, not a plain
-            function or a migration already, or needs arguments.
+        TypeError: the version is below 2, or the method is async, or needs arguments.
 
     """
     if not isinstance(version, int) or version < 2:
         raise TypeError("a migration needs a version of at least 2: write `@migration(2)`")
 
     def mark(method: F) -> F:
-        _check_function(method)
         if is_deferred(method) or len(inspect.signature(method).parameters) != 1:
             raise TypeError(
                 f"{method.__qualname__} cannot be a migration: it must be synchronous, have no "
                 "`yield`, and take no argument but `self`"
             )
-        if is_migration(method):
-            raise TypeError(
-                f"{method.__qualname__} is a migration already: write one method for each version"
-            )
         method.__dict__[_MARK] = version
         return method
 
     return mark
-
-
-def _check_function(method: object) -> None:
-    if not inspect.isfunction(method):
-        raise TypeError(
-            f"{getattr(method, '__qualname__', method)} cannot be a migration: a decorator has "
-            f"turned it into a {type(method).__name__!r} object. Remove that decorator"
-        )
 
 
 def is_migration(method: object) -> bool:
@@ -72,24 +58,7 @@ def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
     for name in dir(kind):
         method: Any = getattr(kind, name, None)
         if isinstance(getattr(method, _MARK, None), int):
-            _check_function(method)
             yield method.__dict__[_MARK], method
-        elif any(is_migration(one) and one.__name__ == name for one in _enclosed_by(method)):
-            raise TypeError(
-                f"a decorator hides the migration {kind.__name__}.{name}, which would never run: "
-                "write `@migration` above that decorator"
-            )
-
-
-def _enclosed_by(method: Any) -> list[Any]:
-    """Return a method, and the functions that decorators without `wraps` have put behind it."""
-    found = [method] if inspect.isfunction(method) else []
-    for one in found:
-        for cell in one.__closure__ or ():
-            with suppress(ValueError):  # the cell is empty
-                if inspect.isfunction(inner := cell.cell_contents) and inner not in found:
-                    found.append(inner)
-    return found
 
 
 def source_of(method: Callable[[Any], None]) -> tuple[int, str]:

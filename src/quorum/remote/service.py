@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
-from threading import current_thread, main_thread
 from time import perf_counter
 from typing import Any, Final
 
@@ -325,10 +324,9 @@ class Service:
         def ask(state: Any) -> bytes:
             try:
                 result = query.method(part_of(state, path), **arguments)
-            except BaseException as error:  # with `sys.exit` a client would stop server by server
-                if not isinstance(error, Exception) and current_thread() is main_thread():
-                    raise  # it may come from a signal handler
-                raise CommandFailed(_reason(error), details=details_of(error)) from error
+            except Exception as error:
+                text = f"{type(error).__name__}: {error}"
+                raise CommandFailed(text, details=details_of(error)) from error
             return dumps_with_tuples(query.plain_result(result))
 
         return ask
@@ -384,13 +382,6 @@ class Service:
 
 def _is_batch(calls: list[Any]) -> bool:
     return len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
-
-
-def _reason(error: BaseException) -> str:
-    try:
-        return f"{type(error).__name__}: {error}"
-    except Exception:  # noqa: BLE001 - `__str__` is the application's code
-        return type(error).__name__
 
 
 def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None, bool]:

@@ -32,8 +32,6 @@ def new_server_id(random: Random | None = None) -> ServerId:
 
 def first_mark(members: Members | None) -> SnapshotMark:
     """Return the beginning of a new log, with the members that bootstrap the cluster, if any."""
-    if not isinstance(members, Members | None):
-        raise TypeError(f"members must be `Members(voters=...)` or None, not {members!r}")
     return SnapshotMark(members=members or Members())
 
 

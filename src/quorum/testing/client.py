@@ -61,11 +61,6 @@ class Client(Generic[M]):
         It asks the server that seems to lead. `Indeterminate` may also mean that there was no
         answer in time. This method can be given to `open_session`.
         """
-        if not isinstance(command, bytes):
-            raise TypeError(
-                f"a command is bytes, not {type(command).__name__}; for a method with `@command` "
-                f"use `client.replica.do`"
-            )
         unanswered = Indeterminate("there was no answer in time: it may have happened, or may yet")
         async with self._asking(unanswered) as server:
             return await server.propose(command)

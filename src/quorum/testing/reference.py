@@ -173,8 +173,8 @@ def _state_of(machine: StateMachine) -> bytes:
         except Exception:
             machine.snapshot()  # if this fails too, its error names the field
             raise
-    elif isinstance(data := without_sessions(machine).snapshot(), str):
-        raise TypeError("`snapshot` has returned text: encode it as bytes")
+    else:
+        data = without_sessions(machine).snapshot()
     return data if isinstance(data, bytes) else b"".join(data)
 
 

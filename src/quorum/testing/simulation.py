@@ -30,7 +30,7 @@ from quorum.testing.simulated_cluster import SimulatedCluster
 from quorumkit.nursery import background_tasks
 from quorumkit.simulation.faults import disturb
 from quorumkit.simulation.run import Run, describe, objection
-from quorumkit.simulation.seeds import require_factory, require_valid, run_seeds
+from quorumkit.simulation.seeds import require_valid, run_seeds
 
 M = TypeVar("M")
 
@@ -99,9 +99,6 @@ def simulate(
     """
     duration = FAULT_TIMEOUTS * config.election_timeout if seconds is None else seconds
     require_valid(seconds=duration, servers=servers, clients=clients)
-    require_factory(machine)
-    if machine() is machine():
-        raise TypeError("`machine` returns the same object each time: each server needs a new one")
     if inspect.iscoroutinefunction(invariant):
         raise TypeError("the invariant is called between two commands: define it with `def`")
     with _reference_machine(machine) as sample:

@@ -89,8 +89,6 @@ def check_upgrade(
 
 
 def _machine(make: Callable[[], Any]) -> StateMachine:
-    if not callable(make):
-        raise TypeError(f"give the class {type(make).__name__}, not an object of it")
     made = make()
     if hasattr(made, "apply") and hasattr(made, "restore"):
         return opened(made)

@@ -113,13 +113,7 @@ class MachineHost:
             RealDisk().make_directory(self.directory)
             for path in self.directory.glob("export-*"):
                 path.unlink()
-        index: object = self._on_disk.open(self.directory)
-        if not isinstance(index, int):
-            raise ConfigError(
-                f"{type(self.machine).__name__}.open returned {index!r:.100}; nothing was started: "
-                "return the index of the last entry that the state has, or 0 if it is new"
-            )
-        self.index = index
+        self.index = self._on_disk.open(self.directory)
 
     def adapt(self, config: Config) -> Config:
         """Return the settings, with `ON_DISK_DEFAULTS` if the machine is on disk."""

@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from math import inf
 from random import Random
 from threading import get_ident
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 from trio.testing import MockClock
@@ -88,20 +88,7 @@ def require_valid(*, seconds: float, **counts: int) -> None:
             raise ValueError(f"{name} is {count}, must be at least 1")
 
 
-def require_factory(make: Any) -> None:
-    """Raise `TypeError` unless this is a class or a function that makes an object for each node."""
-    if not callable(make):
-        raise TypeError(
-            f"give the class {type(make).__name__}, not an object of it: each node makes its own"
-        )
-    if inspect.iscoroutinefunction(make):
-        name = getattr(make, "__name__", make)  # a `partial` has none
-        raise TypeError(f"{name} is async: give a class, of which each node makes an object")
-
-
 def _chosen(seeds: Iterable[int]) -> Iterable[int]:
-    if not isinstance(seeds, Iterable):
-        raise TypeError(f"seeds is {seeds!r}: give `range({seeds!r})`, or `[{seeds!r}]` for one")
     if (text := os.environ.get(SEED)) is None:
         return seeds
     try:

@@ -18,7 +18,7 @@ import trio
 from quorumkit.nursery import background_tasks
 from quorumkit.simulation.faults import describe_partition, disturb
 from quorumkit.simulation.run import Run, describe, objection
-from quorumkit.simulation.seeds import require_factory, require_valid, run_seeds
+from quorumkit.simulation.seeds import require_valid, run_seeds
 from rumor.config import Config
 from rumor.core.messages import Name
 from rumor.errors import AgentClosed, JoinFailed, KeysIncomplete, NotFailed, Overloaded, RumorError
@@ -92,9 +92,6 @@ def simulate(
     """
     duration = FAULT_PERIODS * config.probe_interval if seconds is None else seconds
     require_valid(seconds=duration, members=members)
-    require_factory(application)
-    if isinstance(application, type) and not hasattr(application, "run"):
-        raise TypeError(f"{application.__name__} needs the method `async def run(self, agent)`")
 
     async def play(run: Run) -> None:
         async with background_tasks() as nursery:
@@ -170,10 +167,6 @@ class _Cluster(Generic[A]):
 
     def _work(self, name: Name, agent: Agent) -> Awaitable[object]:
         application = self._application()
-        if any(application is other for other in self._running.values()):
-            raise TypeError(
-                "`application` returns the same object each time: each member needs a new one"
-            )
         self._running[name] = application
         return application.run(agent)
 

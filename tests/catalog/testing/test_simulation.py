@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-from contextlib import nullcontext, suppress
 from itertools import count
 
 import pytest
@@ -11,12 +9,9 @@ import trio
 from attrs import frozen
 
 from catalog import (
-    CatalogError,
     Command,
     Feature,
     Query,
-    Refuse,
-    Refused,
     Store,
     Table,
     Unavailable,
@@ -92,26 +87,6 @@ def test_a_faulty_command_fails_the_run(command, text):
         simulate(COUNTER, workload=lambda node: node.do(command), seeds=[4], seconds=1)
 
 
-@pytest.mark.parametrize("how", ["disabled", "level", "disable"])
-def test_a_faulty_command_is_found_while_logging_is_off(monkeypatch, caplog, how):
-    """The workload ignores the error, so only the node's log has it."""
-    log = logging.getLogger("catalog")
-    caplog.set_level(logging.CRITICAL if how == "level" else logging.NOTSET, "catalog")
-    monkeypatch.setattr(log, "disabled", how == "disabled")
-    logging.disable(logging.CRITICAL if how == "disable" else logging.NOTSET)
-
-    async def work(node):
-        with suppress(CatalogError):
-            await node.do(Divide(0))
-
-    try:
-        with pytest.raises(SimulationFailed, match=r"the command Divide .* ZeroDivisionError"):
-            simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=0)
-        assert not log.isEnabledFor(logging.ERROR)
-    finally:
-        logging.disable(logging.NOTSET)
-
-
 def test_a_faulty_query_fails_the_run_with_its_own_error(monkeypatch):
     """The client only learns that the server has failed to answer."""
     monkeypatch.setattr(GetTotal, "run", lambda _self, _db: 1 / 0)
@@ -122,26 +97,6 @@ def test_a_faulty_query_fails_the_run_with_its_own_error(monkeypatch):
 
     with pytest.raises(SimulationFailed, match="GetTotal failed: ZeroDivisionError"):
         simulate(COUNTER, workload=work, seeds=[4], seconds=1, servers=1, clients=1)
-
-
-@pytest.mark.parametrize("also", [None, Increment()])
-def test_a_simulation_warns_if_all_commands_are_refused(monkeypatch, also):
-    """One of a workload that succeeds is enough. Warnings are errors in these tests."""
-
-    def refuse(_self, _db):
-        raise Refuse("conflict", "it is taken")
-
-    async def work(node):
-        with suppress(Refused):
-            await node.do(Divide(1))
-        await (node.do(also) if also else node.read(GetTotal()))
-
-    async def write(node):
-        await node.do(Increment())
-
-    monkeypatch.setattr(Divide, "apply", refuse)
-    with nullcontext() if also else pytest.warns(UserWarning, match="no command succ.*is taken"):
-        simulate(COUNTER, workload=work, outcome=write, seeds=[4], seconds=1, servers=1, clients=1)
 
 
 def test_a_negative_number_of_clients_is_refused():

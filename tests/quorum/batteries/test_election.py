@@ -391,19 +391,6 @@ def test_a_thread_refuses_an_async_job():
         lead(lock, asyncio.sleep)
 
 
-def test_a_thread_refuses_a_job_that_yields():
-    """It would never run, and `leading` would keep the lock."""
-
-    def job(token):
-        yield token
-
-    with (
-        blocking.open_replica("ann", Lock(), **alone()) as lock,
-        pytest.raises(TypeError, match="generator"),
-    ):
-        lead(lock, job)
-
-
 def test_asyncio_refuses_a_second_block_of_one_hold():
     """It may be mistaken for an `asyncio.Lock`. The first block and the server go on."""
 

@@ -40,11 +40,6 @@ class Sealed(LookupError):
         raise ValueError("this code is taken")
 
 
-class Unprintable(LookupError):
-    def __str__(self) -> str:
-        raise AttributeError("message")
-
-
 @define
 class Notes:
     numbers: list[int] = field(factory=list)
@@ -80,14 +75,8 @@ class Notes:
     def item(self, position: int) -> int:
         return self.numbers[position]
 
-    def leave(self) -> None:
-        sys.exit(2)
-
     def terminated(self) -> None:
         signal.raise_signal(signal.SIGTERM)
-
-    def mumble(self) -> None:
-        raise Unprintable
 
     def filler(self, size: int) -> bytes:
         return bytes(size)
@@ -430,26 +419,6 @@ def test_a_query_that_exits_reaches_only_its_own_thread(kind, method):
         assert notes.do(Notes.add, 1) == 1
 
 
-async def test_a_clients_query_that_exits_fails_alone():
-    """Otherwise the client would repeat it until it has stopped all servers."""
-    address, options = parts()
-    async with trio.open_nursery() as nursery:
-        done = threading.Event()
-
-        def serve():
-            with blocking.open_replica("a", Notes(), **options):
-                done.wait()
-
-        nursery.start_soon(trio.to_thread.run_sync, serve)
-        try:
-            async with quorum.connect(address, timeout=60) as notes:
-                failed, answer = await together((notes.read, Notes.leave), (notes.read, Notes.all))
-        finally:
-            done.set()
-    assert isinstance(failed, quorum.CommandFailed)
-    assert (str(failed), answer) == ("SystemExit: 2", [])
-
-
 async def test_a_signal_handler_can_exit_during_a_clients_query():
     """It runs in the main thread, within whatever runs there."""
     before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(15))
@@ -459,13 +428,6 @@ async def test_a_signal_handler_can_exit_during_a_clients_query():
                 await notes.read(Notes.terminated)
     finally:
         signal.signal(signal.SIGTERM, before)
-
-
-async def test_a_clients_query_fails_with_an_error_that_cannot_be_printed():
-    """Otherwise the client would repeat it until its timeout."""
-    async with opened("client") as (notes, _):
-        with pytest.raises(Unprintable):
-            await notes.read(Notes.mumble)
 
 
 def test_the_calls_of_a_database_get_different_random_numbers():

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import inspect
-import runpy
 import shutil
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -212,10 +209,3 @@ def test_invalid_members_are_a_usage_error(
     with pytest.raises(SystemExit, match="2"):
         main(["recover", str(directory), "--members", members])
     assert "--members" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize("name", ["backup", "recover"])
-def test_a_module_that_was_a_program_in_release_0_2_fails_and_names_the_command(name):
-    """An old script must not take it for a success."""
-    with pytest.raises(SystemExit, match=f"nothing was done: use the command `quorum {name}`"):
-        runpy.run_path(inspect.getfile(import_module(f"quorum.{name}")), run_name="__main__")

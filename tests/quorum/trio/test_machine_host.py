@@ -16,6 +16,7 @@ from quorum import (
     MachineFailed,
     MemoryNetwork,
     MemoryStorage,
+    OnDisk,
     Overloaded,
     Sessions,
     command,
@@ -54,7 +55,7 @@ class SlowJournal(Journal):
         self.running.set()
 
 
-class FileJournal(Journal):
+class FileJournal(Journal, OnDisk):
     """Writes its file only in `sync`, so that each restart is like a power cut."""
 
     def open(self, directory):

@@ -23,7 +23,6 @@ from quorum import (
     MemoryStorage,
     OnDisk,
     Sessions,
-    StateMachine,
     TcpLinks,
     command,
     open_replica,
@@ -34,79 +33,6 @@ from quorum.testing import open_cluster
 from quorum.trio import applier
 from quorum.trio.applier import SLOW_SECONDS
 from tests.quorum.conftest import Journal
-
-
-class Awaited(CommandMachine):
-    """A machine with an async method."""
-
-    async def command(self, entry):
-        """Wait."""
-
-    def snapshot(self):
-        """Do nothing."""
-        return b""
-
-    def restore(self, snapshot):
-        """Do nothing."""
-
-
-class Labelled(Journal):
-    """A machine whose `version` means something else."""
-
-    version = "1.0"  # type: ignore[assignment]
-
-
-class Releasing(Journal):
-    """A machine whose `release` means something else."""
-
-    def release(self):  # type: ignore[override]
-        """Release a lock."""
-
-
-class Formatted(Labelled):
-    """A machine that names the format of its digests with a text."""
-
-    version = 1  # type: ignore[assignment]
-    digest_format = "json"  # type: ignore[assignment]
-
-
-class Large(Journal):
-    """A machine that sets a method like an attribute."""
-
-    is_large = True  # type: ignore[assignment]
-
-
-class NeverSynced(Journal):
-    """A machine on disk whose log would be compacted although it has stored nothing."""
-
-    open = Journal.restore
-    export = close = Journal.snapshot
-
-    async def sync(self, index):
-        """Wait."""
-
-
-class NeverClosed(Journal):
-    """A machine that would count as one in memory, and get its stored commands again."""
-
-    open = sync = Journal.restore
-    export = Journal.snapshot
-
-
-class Streaming(Journal):
-    """A machine that could never save a snapshot."""
-
-    async def snapshot(self):
-        """Yield chunks."""
-        yield b""
-
-
-class NeverRestored(Journal):
-    """A machine that would be empty after a restart."""
-
-    def restore(self, snapshot):
-        """Do nothing before the first `next`."""
-        yield
 
 
 class Late(Journal):
@@ -130,59 +56,16 @@ def traced(method):
     return wraps(method)(lambda *arguments: method(*arguments))  # noqa: PLW0108 - it hides the kind
 
 
-class Traced(Journal):
-    """A machine that would be empty after a restart."""
-
-    @traced
-    async def restore(self, snapshot):
-        """Never be awaited."""
-
-
 class TracedLate(Journal):
     """A machine like `Late`, whose generator a decorator hides."""
 
     snapshot = traced(Late.snapshot)
 
 
-class Moving(Journal):
-    """A machine whose `migrate` means something else: an upgrade would stop all servers."""
+class Unnumbered(Journal):
+    """A machine that counts its versions from 0."""
 
-    def migrate(self, job, host):  # type: ignore[override]
-        """Move a job."""
-
-
-class Unthreaded(Journal):
-    """A machine that defines an attribute like a method, which counts as True."""
-
-    def in_thread(self):  # type: ignore[override]
-        """Say no."""
-        return False
-
-
-class Migrating:
-    """A mixin with an optional method."""
-
-    def migrate(self, version):
-        """Convert the state."""
-
-
-class Mixed(Journal, Migrating):
-    """A machine whose mixin comes too late, so that the default of `migrate` wins."""
-
-
-class WellMixed(Migrating, Journal):
-    """A machine whose mixin comes first."""
-
-
-class Proxy(Journal):
-    """A wrapper whose `__getattr__` is never asked for what `StateMachine` has."""
-
-    def __init__(self, inner):
-        super().__init__()
-        self.inner = inner
-
-    def __getattr__(self, name):
-        return getattr(self.inner, name)
+    version = 0
 
 
 class Forgetful:
@@ -197,57 +80,24 @@ class Forgetful:
         return b""
 
 
-@StateMachine.register
-class Registered(Forgetful):
-    """A machine that passes `isinstance`, but has none of the defaults."""
-
-
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions], ids=["alone", "in sessions"])
 @pytest.mark.parametrize(
     ("machine", "words"),
     [
-        (Awaited, "the machine is the class Awaited: give an object"),
-        (Awaited(), "Awaited.command is async, but a machine cannot wait"),
-        (NeverSynced(), "NeverSynced.sync is async, but a machine cannot wait"),
-        (NeverClosed(), "NeverClosed has `open` and `sync`, which would never be called"),
-        (Streaming(), "Streaming.snapshot is async, but a machine cannot wait"),
-        (NeverRestored(), "NeverRestored.restore is a generator"),
-        (Late(), "Late.snapshot is a generator, so it would begin only after further commands"),
-        (LateDigest(), "LateDigest.state_digest is a generator"),
-        (Traced(), "Traced.restore is async"),
-        (TracedLate(), "TracedLate.snapshot is a generator"),
-        (Moving(), r"Moving.migrate cannot be called as `migrate\(version\)`"),
-        (Unthreaded(), "Unthreaded.in_thread is a method, must be an attribute"),
-        (Mixed(), "Migrating.migrate would be ignored.*name Migrating first"),
-        (Proxy(WellMixed()), "Proxy.__getattr__ is never asked for `migrate`"),
-        (Large(), "Large.is_large is True, must be a method"),
-        (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
-        (Registered(), "Registered does not inherit from quorum.StateMachine"),
-        (Labelled(), "Labelled.version is '1.0', must be at least 1"),
-        (Releasing(), "Releasing.release is .*, must be a whole number"),
-        (Formatted(), "Formatted.digest_format is 'json', must be bytes"),
+        (Late(), "must not `yield`"),
+        (LateDigest(), "must not `yield`"),
+        (TracedLate(), "must not `yield`"),
+        (Forgetful(), "is not a quorum.StateMachine"),
+        (Unnumbered(), "version is 0, must be from 1"),
     ],
 )
 async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
-    """Type checkers would say so, too."""
+    """The error names the mistake."""
     with pytest.raises(ConfigError, match=words):
         async with open_server(
             "ann", wrap(machine), storage=MemoryStorage(), links=MemoryNetwork().link("ann")
         ):
             pass
-
-
-def test_data_named_like_the_methods_of_a_machine_on_disk_is_accepted():
-    """Only methods show that a machine was meant to be on disk."""
-    machine = Journal()
-    machine.open, machine.sync = {"ticket": 1}, False  # type: ignore[attr-defined]
-    Sessions(machine)
-
-
-def test_a_mixin_and_a_wrapper_that_lose_nothing_are_accepted():
-    """Only a default that hides something else is refused."""
-    Sessions(WellMixed())
-    Sessions(Proxy(object()))
 
 
 def test_on_disk_as_a_base_class_gives_no_empty_sync():
@@ -259,22 +109,6 @@ def test_on_disk_as_a_base_class_gives_no_empty_sync():
 
     with pytest.raises(TypeError, match=r"abstract method '?sync"):
         Unsynced()  # type: ignore[abstract]
-
-
-async def test_a_machine_on_disk_must_return_its_index():
-    """The error names the method."""
-
-    class Silent(NeverClosed):
-        close = Journal.snapshot
-
-        def open(self, directory):
-            """Forget the result."""
-
-    with pytest.raises(ConfigError, match=r"Silent\.open returned None"):
-        async with open_server(
-            "ann", Silent(), storage=MemoryStorage(), links=MemoryNetwork().link("ann")
-        ):
-            pass
 
 
 def test_a_digest_that_is_set_on_the_object_counts():

@@ -366,8 +366,6 @@ def test_asyncio_in_a_workload_gets_a_hint(simulate):
 
 def test_invalid_arguments_are_refused(simulate, monkeypatch):
     """None of them gives a run that passes without testing anything, or never ends."""
-    with pytest.raises(TypeError, match=r"give `range\(5\)`"):
-        simulate(rest, seeds=5)
     with pytest.raises(ValueError, match="`seeds` is empty"):
         simulate(rest, seeds=[])
     with pytest.raises(ValueError, match="must be finite"):
@@ -375,18 +373,6 @@ def test_invalid_arguments_are_refused(simulate, monkeypatch):
     monkeypatch.setenv(SEED, "x")
     with pytest.raises(ValueError, match="must be a whole number"):
         simulate(rest)
-
-
-def test_a_wrong_subject_is_refused_with_advice():
-    """A new user may give a command for its feature, or a function for an application."""
-    with pytest.raises(TypeError, match="is not a `Feature`"):
-        catalog.testing.simulate(Put, workload=throw)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="rest is async: give a class"):
-        rumor.testing.simulate(rest, outcome=bool)  # type: ignore[type-var]
-    with pytest.raises(TypeError, match="is async: give a class"):
-        quorum.testing.simulate(partial(rest), workload=throw)
-    with pytest.raises(TypeError, match="Total needs the method `async def run"):
-        rumor.testing.simulate(Total, outcome=bool)  # type: ignore[type-var]
 
 
 def test_the_environment_selects_one_seed_and_keeps_the_warnings(simulate, monkeypatch):
