@@ -56,7 +56,7 @@ def start_cluster(stack: ExitStack, *what: Any, servers: int = 3, **options: Any
     """Start servers that run until the stack is closed; in asyncio, return a coroutine for that."""
     if trio.lowlevel.in_trio_task():
         raise RuntimeError(
-            "this test runs on trio, so nothing was started: use `quorum.testing.open_cluster`, or "
+            "this test runs on trio: use `quorum.testing.open_cluster`, or "
             'with anyio, define a fixture `anyio_backend` that returns "asyncio"'
         )
 

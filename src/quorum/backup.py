@@ -48,8 +48,8 @@ async def restore(
         try:
             if (await storage.load()).entries.last:
                 raise StorageError(
-                    "the storage has data, which was not touched: use an empty one, or move the "
-                    "old data directory away"
+                    "the storage already has data: use an empty one, or move the old data "
+                    "directory away"
                 )
             incoming = await storage.receive_snapshot(mark)
             try:

@@ -16,7 +16,7 @@ QuorumError
 ├── ClusterRecovered         a client has found that its cluster was restored; writes may be lost
 ├── MachineFailed            the state machine raised: the node stops
 │   └── MachineTooOld        the cluster uses a version that this release does not support
-├── Stopped                  this server has shut down; the text gives the request's outcome
+├── Stopped                  this server has shut down; `in_doubt` gives the request's outcome
 │   └── ServerRemoved        this server was removed from the cluster; ask another one
 ├── ConfigError              nothing started; correct the setting named
 │   └── AlreadyFounded       the cluster was founded with other members; nothing was changed
@@ -28,16 +28,24 @@ QuorumError
     ├── CorruptJournal       damage that no crash explains; nothing was changed
     ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
     └── WrongDirectory       the directory belongs to another server or cluster; not touched
+
+The classes add the sentence that says what became of the request; see `quorumkit.errors`.
 """
 
 from __future__ import annotations
+
+from typing import Final
+
+from quorumkit.errors import IN_DOUBT, NOT_WRITTEN, ErrorWithOutcome, InterruptedRequest
+
+_FILES_UNCHANGED: Final = "The files were not changed."
 
 
 class QuorumError(Exception):
     """Any error that `quorum` or `catalog` raises on purpose."""
 
 
-class ProposalError(QuorumError):
+class ProposalError(QuorumError, ErrorWithOutcome):
     """A proposal, a read or a membership change did not succeed."""
 
 
@@ -46,6 +54,8 @@ class Unavailable(ProposalError):
 
     Nothing was written, and nothing will be, so a retry is safe.
     """
+
+    outcome = NOT_WRITTEN
 
 
 class NotLeader(Unavailable):
@@ -57,22 +67,26 @@ class NotLeader(Unavailable):
         self.silent = silent
         """Voters that do not answer this server while no leader is known."""
 
-    def __str__(self) -> str:
+    @property
+    def reason(self) -> str:
+        """Whom to ask instead, or why no leader is known."""
         if self.leader is not None:
-            reason = f"ask {self.leader}"
+            detail = f"ask {self.leader}"
         elif self.silent:
             silent = ", ".join(self.silent)
-            reason = f"without a majority no leader is known, and there is no answer from {silent}"
+            detail = f"without a majority no leader is known, and there is no answer from {silent}"
         else:
-            reason = "no leader is known: retry shortly"
-        return f"not the leader, nothing was written; {reason}"
+            detail = "no leader is known: retry shortly"
+        return f"not the leader; {detail}"
 
 
 class DiskStalled(NotLeader):
     """This server's disk has not answered for `Config.disk_grace`. Ask another server."""
 
-    def __str__(self) -> str:
-        return "the disk of this server has stalled; nothing was written: ask another server"
+    @property
+    def reason(self) -> str:
+        """That the disk has stalled."""
+        return "the disk of this server has stalled: ask another server"
 
 
 class Overloaded(Unavailable):
@@ -81,6 +95,8 @@ class Overloaded(Unavailable):
 
 class ChangeRefused(ProposalError):
     """A change of members or of leadership was not begun; the text says why."""
+
+    outcome = "The members were not changed."
 
 
 class Superseded(Unavailable):
@@ -93,6 +109,8 @@ class Indeterminate(ProposalError):
     Retrying makes it happen at least once; not retrying makes it happen at most once. Read the
     state, or use commands that may be applied twice without harm.
     """
+
+    outcome = IN_DOUBT
 
 
 class StateDiffers(Unavailable):
@@ -117,14 +135,16 @@ class CommandFailed(QuorumError):
         self.details = details
 
 
-class AppliedWithoutResult(QuorumError):
+class AppliedWithoutResult(QuorumError, ErrorWithOutcome):
     """The command was applied once, but its result is too large or cannot be serialized.
 
     Do not retry it; read its effect from the state.
     """
 
+    outcome = "The command was applied: do not repeat it."
 
-class SessionExpired(QuorumError):
+
+class SessionExpired(QuorumError, ErrorWithOutcome):
     """The session has ended, and its commands are no longer applied. Open a new one.
 
     If `never_happened` is True, the command was not applied and never will be. Otherwise an earlier
@@ -134,14 +154,19 @@ class SessionExpired(QuorumError):
     def __init__(self, message: str, *, never_happened: bool = False) -> None:
         super().__init__(message)
         self.never_happened = never_happened
+        self.outcome = (
+            NOT_WRITTEN
+            if never_happened
+            else "The command may have been applied earlier, but cannot be applied later."
+        )
 
 
-class ClusterRecovered(QuorumError):
+class ClusterRecovered(QuorumError, InterruptedRequest):
     """The cluster was recovered, or restored from a backup, since this client last used it.
 
     Acknowledged writes may be lost, so read again what you rely on. A client raises this once, for
     all calls that it sends together, and so does each of its watches. Further calls go to the
-    recovered cluster.
+    recovered cluster. `in_doubt` says whether this request may have happened before the recovery.
     """
 
 
@@ -157,8 +182,8 @@ class MachineTooOld(MachineFailed):
     """
 
 
-class Stopped(QuorumError):
-    """This server is shutting down. A request under way may still be committed by the others."""
+class Stopped(QuorumError, InterruptedRequest):
+    """This server is shutting down. If `in_doubt`, the others may still commit the request."""
 
 
 class ServerRemoved(Stopped):
@@ -169,12 +194,14 @@ class ConfigError(QuorumError, ValueError):
     """A setting is invalid; nothing was started. The text names it and its range."""
 
 
-class AlreadyFounded(ConfigError):
+class AlreadyFounded(ConfigError, ErrorWithOutcome):
     """The data directory was already bootstrapped with other members. It was not changed.
 
     A cluster is bootstrapped only once. Omit the members or give the original ones, and use
     `Server.change_members`.
     """
+
+    outcome = _FILES_UNCHANGED
 
 
 class ProtocolError(QuorumError, ValueError):
@@ -203,13 +230,15 @@ class SnapshotFailed(StorageError):
     """
 
 
-class CorruptJournal(StorageError):
+class CorruptJournal(StorageError, ErrorWithOutcome):
     """Damage that no crash explains. Nothing was changed: restore the file, or replace the server.
 
     To replace it run `quorum replace DIRECTORY`, which sets its files aside; then
     start the server again, and it receives the state from the leader. The attributes repeat the
     details of the message for programs.
     """
+
+    outcome = _FILES_UNCHANGED
 
     file: str = ""
     """The damaged file's name."""
@@ -228,8 +257,10 @@ class UnsupportedFormat(StorageError):
     """
 
 
-class WrongDirectory(StorageError):
+class WrongDirectory(StorageError, ErrorWithOutcome):
     """The data directory belongs to another server or cluster; it was not touched."""
+
+    outcome = _FILES_UNCHANGED
 
 
 def describe_loss(names: tuple[str, ...]) -> str:

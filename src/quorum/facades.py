@@ -119,4 +119,4 @@ _RECONNECTIONS: Final = PerProcess(_Reconnections)
 
 def make_error(error: Ended) -> Stopped:
     """Return the error for a call to a server whose context manager has ended."""
-    return Stopped(str(error))
+    return Stopped(error.reason, in_doubt=error.in_doubt)

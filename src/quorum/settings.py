@@ -173,8 +173,7 @@ def load_settings(
     for name in ("directory", "name") if "listen" in found else ("directory", "members", "name"):
         if name not in found:
             raise ConfigError(
-                f"{name} is missing, so nothing was started: give it as an argument, or set "
-                f"{PREFIX}{name.upper()}"
+                f"{name} is missing: give it as an argument, or set {PREFIX}{name.upper()}"
             )
     settings: Settings = make(Settings, found, f"the arguments, {source}", error=ConfigError)
     return settings

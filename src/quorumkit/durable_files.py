@@ -13,8 +13,7 @@ def check_replaceable(path: Path) -> None:
     """Raise `OSError` for a link, a pipe or a device: renaming a file to it would destroy it."""
     if path.is_symlink() or (path.exists() and not path.is_file()):
         raise OSError(
-            f"{path} is a link, a directory, a pipe or a device, so nothing was written: give the "
-            f"path of an ordinary file"
+            f"{path} is a link, a directory, a pipe or a device: give the path of an ordinary file"
         )
 
 

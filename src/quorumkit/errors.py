@@ -1,8 +1,59 @@
-"""Helpers for exception groups."""
+"""The base class of errors that say what became of a request, and helpers for exceptions.
+
+The code that raises an error knows what was wrong. Whether the request took effect follows from the
+class of the error, so the class adds that sentence:
+
+    Unavailable("no leader is known")  # prints as: no leader is known. Nothing was written.
+
+To quote one error in another, or to send it to another process, use `reason_of`. The sentence of
+the inner error would be repeated, or even be false: the last attempt of a call may have written
+nothing, although an earlier attempt did.
+"""
 
 from __future__ import annotations
 
-from typing import overload
+from typing import Final, overload
+
+NOT_WRITTEN: Final = "Nothing was written."
+IN_DOUBT: Final = "The request may have happened, or may yet: read the state before a retry."
+
+
+class ErrorWithOutcome(Exception):
+    """An error whose text is its `reason`, followed by its `outcome`."""
+
+    outcome: str = ""
+    """The sentence that says what became of the request."""
+
+    @property
+    def reason(self) -> str:
+        """What was wrong, and the remedy, without the outcome."""
+        return super().__str__()
+
+    def __str__(self) -> str:
+        return with_outcome(self.reason, self.outcome)
+
+
+class InterruptedRequest(ErrorWithOutcome):
+    """An error that can end a request both before and after the request was sent."""
+
+    def __init__(self, *args: object, in_doubt: bool = True) -> None:
+        super().__init__(*args)
+        self.in_doubt = in_doubt
+        """False if the request has had no effect, and will have none."""
+        self.outcome = IN_DOUBT if in_doubt else NOT_WRITTEN
+
+
+def with_outcome(reason: str, outcome: str) -> str:
+    """Join a reason and the sentence that says what became of the request."""
+    # A server of release 0.3 sends reasons that already contain the outcome.
+    if outcome.rstrip(".").lower() in reason.lower():
+        return reason
+    return f"{reason.rstrip('.')}. {outcome}" if reason else outcome
+
+
+def reason_of(error: BaseException) -> str:
+    """Return the text of any error, without the sentence that its class adds."""
+    return error.reason if isinstance(error, ErrorWithOutcome) else str(error)
 
 
 @overload

@@ -40,8 +40,8 @@ def collected(collector: Collector, registry: CollectorRegistry) -> Iterator[Non
     if others is not None and (repeated := _series(others) & _series(collector)):
         name, labels = min(repeated)
         raise ValueError(
-            f"the registry already has {name} with the labels {dict(labels)}; nothing was "
-            f"exported: give each server or agent a name of its own, or use another registry"
+            f"the registry already has {name} with the labels {dict(labels)}: give each server or "
+            f"agent a name of its own, or use another registry"
         )
     with _lock:
         merged = _merged.setdefault(registry, MergedCollector())

@@ -359,8 +359,8 @@ def require_trio(package: str) -> None:
     """Raise `RuntimeError` outside trio, and name the modules for asyncio and for threads."""
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError(
-            f"this function of `{package}` runs only in trio; nothing was started. With asyncio "
-            f"import it from `{package}.aio`, and without an event loop from `{package}.blocking`"
+            f"this function of `{package}` runs only in trio. With asyncio import it from "
+            f"`{package}.aio`, and without an event loop from `{package}.blocking`"
         )
 
 
@@ -372,7 +372,7 @@ def require_real_threads() -> None:
     ):
         if module in sys.modules and any(map(getattr(sys.modules[module], is_patched), parts)):
             raise RuntimeError(
-                f"{library} has patched this process, and trio cannot run in it; nothing was "
-                "done. Use real threads, such as gunicorn's `--worker-class gthread`, or reach "
-                "a catalog agent through its HTTP API"
+                f"{library} has patched this process, and trio cannot run in it. Use real threads, "
+                f"such as gunicorn's `--worker-class gthread`, or reach a catalog agent through "
+                f"its HTTP API"
             )

@@ -52,8 +52,7 @@ def check_format(found: int, ours: int, *, file: object, error: type[Exception])
     if found != ours:
         raise error(
             f"{file} has format {found}, and this release of quorumkit reads format {ours}. It is "
-            f"not damaged, and was not changed: use the {'later' if found > ours else 'earlier'} "
-            f"release that wrote it"
+            f"not damaged: use the {'later' if found > ours else 'earlier'} release that wrote it"
         )
 
 

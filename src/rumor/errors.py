@@ -20,6 +20,8 @@ RumorError
 
 from __future__ import annotations
 
+from quorumkit.errors import ErrorWithOutcome
+
 
 class RumorError(Exception):
     """The base class of this package's exceptions."""
@@ -53,24 +55,28 @@ class QueryInvalid(RumorError, ValueError):
     """A query or an answer is too long or invalid. It was not sent; correct it."""
 
 
-class KeysIncomplete(RumorError):
+class KeysIncomplete(RumorError, ErrorWithOutcome):
     """Not all living members have carried out a key operation, or it would lock some out.
 
-    The message says what was changed; all members still understand each other. `report` is the
-    :class:`~rumor.KeyReport`: the answer or the error of each member.
+    All members still understand each other. `report` is the :class:`~rumor.KeyReport`: the answer
+    or the error of each member. `has_begun` is True if some members may have changed their keys.
     """
 
-    def __init__(self, message: str, report: object) -> None:
+    def __init__(self, message: str, report: object, *, has_begun: bool = False) -> None:
         super().__init__(message)
         self.report = report
+        self.has_begun = has_begun
+        self.outcome = "Some members may have done it." if has_begun else "No key was changed."
 
 
 class NotFailed(RumorError, ValueError):
     """A member cannot be dismissed: it is alive or unknown. Nothing changed."""
 
 
-class Overloaded(RumorError):
+class Overloaded(RumorError, ErrorWithOutcome):
     """Too many events or queries are under way. Nothing was sent; try again in a second."""
+
+    outcome = "Nothing was sent."
 
 
 class AgentClosed(RumorError):

@@ -60,7 +60,7 @@ class Keyring:
     def check(key: bytes) -> None:
         """Raise :class:`~rumor.errors.ConfigError` unless this is a valid key."""
         if not isinstance(key, bytes) or len(key) not in KEY_BYTES:
-            raise ConfigError("a key is 16, 24 or 32 bytes; the keyring was not changed")
+            raise ConfigError("a key is 16, 24 or 32 bytes")
 
     @staticmethod
     def fingerprint(key: bytes) -> str:
@@ -81,7 +81,7 @@ class Keyring:
         """Decrypt with this key too; nothing happens if it is there already."""
         self.check(key)
         if len(self._ciphers) >= KEYS_MAX and key not in self._ciphers:
-            raise ConfigError(f"there are {KEYS_MAX} keys already; nothing changed, remove one")
+            raise ConfigError(f"there are {KEYS_MAX} keys already: remove one")
         self._ciphers.setdefault(key, _cipher(key))
 
     def use(self, key: bytes) -> None:

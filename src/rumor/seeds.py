@@ -58,7 +58,7 @@ def check_seed(seed: Seed) -> Seed:
         else:
             raise ValueError(f"{seed!r} is not a host and a port number")  # noqa: TRY301
     except (TypeError, ValueError) as error:
-        raise ConfigError(f"seed {seed!r}: {error}; no member was contacted") from error
+        raise ConfigError(f"seed {seed!r}: {error}") from error
     return seed
 
 

@@ -159,13 +159,13 @@ class SnapshotFile:
         try:
             self.state = read(data) if data else Snapshot()
         except ProtocolError as error:
-            raise ConfigError(f"{path}: {error}; nothing was started, name another file") from error
+            raise ConfigError(f"{path}: {error}; name another file") from error
         if self.state.records == 0:
             self.state = Snapshot(cluster, name, records=1)
         if (self.state.cluster, self.state.name) != (cluster, name):
             raise ConfigError(
                 f"{path} belongs to {self.state.name!r} of cluster {self.state.cluster!r}, not to "
-                f"{name!r} of cluster {cluster!r}; nothing was started, name another file"
+                f"{name!r} of cluster {cluster!r}: name another file"
             )
         self.existed = bool(data)
 

@@ -67,7 +67,7 @@ async def test_only_the_last_chunk_leaves_a_restore_in_doubt():
     async def ask(_request):
         raise Indeterminate("no answer")
 
-    with pytest.raises(Unavailable, match="nothing was restored"):
+    with pytest.raises(Unavailable, match="was not acknowledged: begin again"):
         await backup_file.restore(ask, bytes(SNAPSHOT_CHUNK_BYTES + 1))
     with pytest.raises(Indeterminate):
         await backup_file.restore(ask, bytes(SNAPSHOT_CHUNK_BYTES))

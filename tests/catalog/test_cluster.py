@@ -158,7 +158,7 @@ async def test_without_a_majority_reads_go_stale_and_writes_fail(agents, eventua
         return (await servers["s1"].info())["leader"] is None
 
     await eventually(has_no_leader)
-    with pytest.raises(NoLeader, match="nothing was written"):
+    with pytest.raises(NoLeader, match="Nothing was written"):
         await servers["s1"].put("key", b"new")
     with pytest.raises(NoLeader):
         await servers["s1"].get("key")

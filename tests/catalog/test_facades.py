@@ -26,6 +26,7 @@ from catalog import (
     open_catalog,
 )
 from catalog.blocking import fail_after, within
+from quorumkit.errors import IN_DOUBT
 
 PATIENCE = 30.0
 
@@ -179,7 +180,7 @@ def test_closing_a_connection_releases_its_locks(address):
         worker.start()
         assert holds.wait(PATIENCE)
     worker.join(PATIENCE)
-    assert ["its context manager ended during the call, which may have happened"] == outcomes
+    assert [f"its context manager ended during the call. {IN_DOUBT}"] == outcomes
     assert no_thread_stays()
     with pytest.raises(NoServers, match="open another"):
         registry.get("a")
@@ -220,7 +221,7 @@ def test_a_holder_learns_that_its_ttl_is_over_while_trio_is_busy(registry, monke
 def test_a_read_that_is_given_up_is_not_in_doubt(registry):
     """It has changed nothing, and its error says so."""
     index = registry.lookup("quiet").index
-    with fail_after(0.01), pytest.raises(TimeoutError, match="nothing was changed"):
+    with fail_after(0.01), pytest.raises(TimeoutError, match="Nothing was written"):
         registry.wait_change("quiet", index)
 
 

@@ -142,7 +142,7 @@ async def test_an_outage_says_truthfully_what_is_in_doubt(autojump_clock):
 
         with pytest.raises(Indeterminate, match="may have happened"):
             await leader.do(Add())
-        with pytest.raises(NoLeader, match="nothing was written"):
+        with pytest.raises(NoLeader, match="Nothing was written"):
             await leader.do(Add())
         cluster.heal()
 
@@ -226,7 +226,7 @@ async def test_what_is_too_large_reaches_the_subscriber_and_the_caller():
                     await anext(large)
                 assert (Job("19"),) == await anext(small)
 
-        with pytest.raises(AppliedWithoutResult, match="TakeAll was applied") as raised:
+        with pytest.raises(AppliedWithoutResult, match=r"TakeAll.*was applied") as raised:
             await client.do(TakeAll())
         assert "nothing" not in str(raised.value)
         assert 0 == await client.read(Count())

@@ -550,7 +550,7 @@ def test_only_a_call_that_writes_can_be_in_doubt(writes):
 @pytest.mark.parametrize("writes", [False, True])
 def test_a_timeout_says_whether_a_change_is_in_doubt(writes):
     """For a read it is not."""
-    text = "may have happened" if writes else "nothing was changed"
+    text = "may have happened" if writes else "Nothing was written"
     with threads() as callers, fail_after(0.02), pytest.raises(TimeoutError, match=text):
         callers.run(trio.sleep_forever, writes=writes)
 

@@ -239,7 +239,7 @@ class Pick:
         if outage:
             reasons = f"{reasons}; {outage}" if self._balancer.endpoints else outage
         if not self._earlier:
-            return f"service {service!r} has no usable instance, so nothing was sent: {reasons}"
+            return f"service {service!r} has no usable instance: {reasons}"
         return (
             f"a request to service {service!r} failed, and is not repeated because "
             f"{self._last_reason}: {reasons}"

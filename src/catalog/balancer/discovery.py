@@ -167,7 +167,7 @@ class _Following:
                 if len(self.balancers) >= SERVICES_MAX:
                     raise NoInstance(
                         f"service {target.service!r} is not followed, because {SERVICES_MAX} "
-                        f"others are; nothing was sent. Check where these names come from"
+                        f"others are. Check where these names come from"
                     )
                 self.balancers = {**self.balancers, target: balancer}
                 if self._background is None:

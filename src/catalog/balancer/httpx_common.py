@@ -51,8 +51,8 @@ class _Transport:
         if not isinstance(request, self.library.Request):
             other = type(request).__module__.partition(".")[0]
             raise TypeError(
-                f"this transport is for {self.library.__name__}, so nothing was sent: import it "
-                f"from catalog.balancer.{other}"
+                f"this transport is for {self.library.__name__}: import it from "
+                f"catalog.balancer.{other}"
             )
         return self._balancers.for_host(request.url.host)
 
@@ -108,7 +108,7 @@ class _Transport:
             raise kind(exchange.explain(), request=request) from error
 
     def _pool_timeout(self, request: Any) -> Exception:
-        text = f"all {self._in_flight_max} connections are in use, so nothing was sent"
+        text = f"all {self._in_flight_max} connections are in use"
         error: Exception = self.library.PoolTimeout(text, request=request)
         return error
 

@@ -45,6 +45,7 @@ from catalog.rpc.connections import Connections
 from catalog.rpc.request import Consistency, answers
 from quorum.errors import describe_loss
 from quorumkit.addresses import format_address
+from quorumkit.errors import reason_of
 
 if TYPE_CHECKING:
     from quorum.core import Announce
@@ -178,7 +179,9 @@ class Autopilot:
             with trio.fail_after(TRANSFER_SECONDS_MAX):
                 await self._server.transfer_leadership(successor)
         except (quorum.ChangeRefused, trio.TooSlowError) as error:
-            raise Unavailable(f"leadership was not handed to {successor}: {error}") from error
+            raise Unavailable(
+                f"leadership was not handed to {successor}: {reason_of(error)}"
+            ) from error
         return successor
 
     async def hand_over(self) -> None:
@@ -430,9 +433,8 @@ class Autopilot:
             with trio.fail_after(CHANGE_SECONDS_MAX):
                 return await self._server.change_members(members, expected=expected)
         except quorum.ChangeRefused as error:
-            raise Unavailable(f"the servers were not changed: {error}; try again") from error
+            raise Unavailable(f"the servers cannot be changed now: {error.reason}") from error
         except trio.TooSlowError:
             raise quorum.Indeterminate(
-                f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s; it may "
-                f"still take effect: list the peers before a retry"
+                f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s"
             ) from None

@@ -136,8 +136,7 @@ async def restore(ask: Ask, image: bytes) -> int:
             if last:
                 raise
             raise Unavailable(
-                f"part {number + 1} of {count} of the backup was not acknowledged; nothing was "
-                f"restored: begin again"
+                f"part {number + 1} of {count} of the backup was not acknowledged: begin again"
             ) from error
         if not applied.ok:
             raise Refused(applied)

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 RECORD = "bootstrap.json"
 JOURNAL_FILES = "journal-*[0-9]"
 """Matches the files of Raft's journal, except a temporary one that a crash has left."""
-REMEDY = "nothing was touched: restore it, or start with an empty directory under a new name"
+REMEDY = "restore it, or start with an empty directory under a new name"
 
 
 @define
@@ -132,9 +132,9 @@ def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
         return BootstrapState(config.name, config.cluster, agreed=True) if has_journal else None
     if (state.name, state.cluster) != (config.name, config.cluster):
         raise StartError(
-            f"data_dir {directory} belongs to server {state.name!r} of cluster "
-            f"{state.cluster!r}, not to {config.name!r} of {config.cluster!r}; nothing was "
-            f"touched: correct the name, or use another directory"
+            f"data_dir {directory} belongs to server {state.name!r} of cluster {state.cluster!r}, "
+            f"not to {config.name!r} of {config.cluster!r}: correct the name, or use another "
+            f"directory"
         )
     if state.cluster_id and not has_journal:  # its initial voters must not found a cluster again
         return evolve(state, voters=(), agreed=False)

@@ -18,6 +18,7 @@ from catalog.store.replica import StoreReplica
 from catalog.store.topics import ALL, KEY
 from catalog.store.transactions import Batch, batches
 from quorum import NotLeader
+from quorumkit.errors import reason_of
 
 log = logging.getLogger("catalog")
 
@@ -57,7 +58,7 @@ class Expiry:
         await self._confirm()
         table = self._db.tables.get(request.table)
         if table is None:
-            raise ValueError(f"the servers have no table {request.table!r}; nothing was renewed")
+            raise ValueError(f"the servers have no table {request.table!r}")
         rows = self._db[table].where(KEY, request.key)
         exists = any(table.shown(row, request.caller) is not None for row in rows)
         clock = self._clocks.get(table)  # the sender's release may be the first with a `ttl`
@@ -100,7 +101,7 @@ class Expiry:
         try:
             applied = await self._replica.propose(command)
         except ProtocolError as error:  # the keys are too long for one entry
-            applied = Applied(0, Refusal.FAILED, str(error))
+            applied = Applied(0, Refusal.FAILED, reason_of(error))
         if applied.refusal == Refusal.FAILED and isinstance(command, Batch):
             for one in command.commands:
                 await self._remove(table, one)

@@ -24,7 +24,7 @@ import rumor
 from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport, refuse_lockout
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
-from catalog.errors import StartError, Unavailable
+from catalog.errors import Indeterminate, StartError, Unavailable
 from rumor.keyring import KEYS_MAX
 
 log = logging.getLogger("catalog")
@@ -150,7 +150,8 @@ async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport
         else:
             report = await CHANGES[request.action](gossip.keys, request.key, force=request.force)
     except rumor.KeysIncomplete as error:
-        raise Unavailable(str(error)) from error
+        kind = Indeterminate if error.has_begun else Unavailable
+        raise kind(error.reason) from error
     except rumor.ConfigError as error:
         raise ValueError(str(error)) from error
     return KeysReport(

@@ -33,6 +33,7 @@ from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
 from quorumkit.durable_files import check_replaceable, write_durably
+from quorumkit.errors import reason_of
 
 T = TypeVar("T")
 
@@ -102,13 +103,12 @@ class Registry(ABC):
         """
         if table.ttl is None:
             raise ValueError(
-                f"the rows of table {table.name!r} do not expire, so nothing was renewed: declare "
-                f"it with `ttl`"
+                f"the rows of table {table.name!r} do not expire: declare it with `ttl`"
             )
         try:
             return await self.ask(RenewRow(table.name, key))
         except Indeterminate as error:  # a renewal writes nothing
-            raise NoLeader(f"the renewal was not confirmed: {error}") from error
+            raise NoLeader(f"the renewal was not confirmed: {reason_of(error)}") from error
 
     async def read(self, query: Query[T]) -> T:
         """Return the result of a query. It sees all earlier writes, unless it is `STALE`.

@@ -184,4 +184,4 @@ class NoDatacenters:
 
     async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:  # noqa: ARG002
         """Raise `ValueError`."""
-        raise ValueError("a replicated object has no other data centres; nothing was done")
+        raise ValueError("a replicated object has no other data centres")

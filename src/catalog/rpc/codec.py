@@ -50,7 +50,7 @@ CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
 """Size of the encodings in one cache; the decoded values take about five times as much."""
 SENDER: Final = "?"
 """The key, among the fields of a request or a command, of the schema that its sender has."""
-_ADVICE: Final = "nothing was written: give what its annotation says, or correct the annotation"
+_ADVICE: Final = "give what its annotation says, or correct the annotation"
 
 
 class Unencodable(ProtocolError, TypeError):
@@ -196,8 +196,8 @@ def dumps(
         ) from error
     if len(data) > bytes_max:
         raise ProtocolError(
-            f"{_name(value.__class__)} has {len(data)} bytes, and the limit is {bytes_max}; "
-            f"nothing was sent: split it, or make it smaller"
+            f"{_name(value.__class__)} has {len(data)} bytes, and the limit is {bytes_max}: split "
+            f"it, or make it smaller"
         )
     return data
 

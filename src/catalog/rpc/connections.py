@@ -41,7 +41,7 @@ from catalog.rpc.frames import (
 from catalog.rpc.identity import ClusterIdentity, OtherCluster
 from catalog.rpc.request import PUSHES_MAX, Answerer, Request, Streaming
 from quorumkit.addresses import Address, format_address
-from quorumkit.errors import first_error
+from quorumkit.errors import first_error, reason_of
 from quorumkit.nursery import background_tasks
 from quorumkit.system import close_in_children, keep_alive
 from quorumkit.wakeup import Wakeup
@@ -205,7 +205,7 @@ class Connection:
             if self._retired:
                 self.retire()
         if not sent:
-            raise Unreachable(f"the agent at {self._address} takes no requests; nothing was sent")
+            raise Unreachable(f"the agent at {self._address} takes no requests")
         match pending.frame:
             case Result():
                 if not self._identity.id and request.ANSWERER is not Answerer.AGENT:
@@ -350,7 +350,7 @@ class SocketConnections(Connections):
                     connection = await self._dial(address)
                 except BaseException as error:
                     if isinstance(error, Unreachable):
-                        self._failed[address] = trio.current_time(), str(error)
+                        self._failed[address] = trio.current_time(), reason_of(error)
                     elif trio.current_time() < late:
                         del self._failed[address]  # the caller gave up early
                     raise

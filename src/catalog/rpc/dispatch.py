@@ -75,7 +75,7 @@ class Dispatcher:
         if request.datacenter != self._datacenter:
             raise ValueError(
                 f"a request for data centre {request.datacenter!r} came to {self._datacenter!r}, "
-                f"which does not forward it; nothing was done"
+                f"which does not forward it"
             )
         return await self.answer(request, no_forward=no_forward)
 
@@ -92,8 +92,8 @@ class Dispatcher:
             return await handler(request)
         if request.ANSWERER is Answerer.AGENT and type(request) not in self._kinds:
             raise ProtocolError(  # a server would apply it to its own node
-                f"{type(request).__name__} concerns this agent, which does not know it, so nothing "
-                f"was done: open the agent with the feature that declares it"
+                f"{type(request).__name__} concerns this agent, which does not know it: open the "
+                f"agent with the feature that declares it"
             )
         route = self._wan if request.ANSWERER is Answerer.WAN else self._servers
         return await route.ask(request, no_forward=no_forward)
@@ -119,5 +119,5 @@ def check_forwardable(request: Request[Any]) -> None:
     if not request.ANY_DATACENTER:
         raise ValueError(
             f"{type(request).__name__} concerns one agent, and is not forwarded to another data "
-            f"centre; nothing was done: ask an agent there"
+            f"centre: ask an agent there"
         )

@@ -28,6 +28,7 @@ from catalog.errors import (
 )
 from catalog.rpc.outcome import Applied, Refused, refusal_code
 from quorum.errors import SessionExpired
+from quorumkit.errors import reason_of
 
 
 class NotLeading(NoLeader):
@@ -77,10 +78,10 @@ REFUSED: Final = "refused:"
 def fault_of(error: Exception) -> tuple[str, str]:
     """Return the code and the sentence of an error; raise `LookupError` if it has no code."""
     if isinstance(error, Refused):
-        return f"{REFUSED}{error.applied.refusal}", str(error)
+        return f"{REFUSED}{error.applied.refusal}", reason_of(error)
     for code, cls in CODES.items():
         if isinstance(error, cls):
-            return code, str(error)
+            return code, reason_of(error)
     raise LookupError(f"{error!r} has no code")
 
 

@@ -34,6 +34,7 @@ from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreacha
 from catalog.rpc.request import Answerer, Consistency, Handlers, Request
 from quorumkit.addresses import Address
 from quorumkit.backoff import pauses
+from quorumkit.errors import reason_of
 
 MARGIN_SECONDS: Final = 5.0
 """The caller waits this much longer than the other end holds the request."""
@@ -155,7 +156,7 @@ class ServerRoute:
                     error = NoLeader(str(refusal))
                 except Unreachable as unreachable:
                     if leader is not None:
-                        error = NoLeader(f"{leader} leads, but {unreachable}; nothing was written")
+                        error = NoLeader(f"{leader} leads, but {reason_of(unreachable)}")
                 except ConnectionLost:
                     if not request.REPEATABLE:
                         raise
@@ -178,12 +179,12 @@ class ServerRoute:
     async def _answer(self, request: Request[Any]) -> Any:
         server = self._local()
         if isinstance(server, str):
-            raise NoLeader(f"{server}; nothing was written")
+            raise NoLeader(server)
         handler = server.handlers.get(type(request))
         if handler is None:
             raise ProtocolError(
-                f"servers do not answer {type(request).__name__}, so nothing was done: open them "
-                f"with the feature that declares it"
+                f"servers do not answer {type(request).__name__}: open them with the feature that "
+                f"declares it"
             )
         seconds = self._hold + request.wait_seconds
         try:
@@ -192,14 +193,13 @@ class ServerRoute:
             with trio.move_on_after(seconds):
                 return await handler(request)
         except quorum.Stopped as error:
-            raise NoServers(str(error)) from error
+            raise NoServers(reason_of(error)) from error
         except (quorum.MachineFailed, quorum.StorageError) as error:  # the server stops for good
             kind = Indeterminate if request.ANSWERER is Answerer.LEADER else NoServers
-            raise kind(str(error)) from error
+            raise kind(reason_of(error)) from error
         if request.ANSWERER is Answerer.LEADER:
             raise Indeterminate(
-                f"the write was not acknowledged by a majority within {seconds:g} s; it may "
-                f"still be applied: read the state before a retry"
+                f"the write was not acknowledged by a majority within {seconds:g} s"
             )
         raise NoLeader(f"no majority answered within {seconds:g} s: {self._outage()}")
 
@@ -208,7 +208,7 @@ class ServerRoute:
         return server if isinstance(server, str) else server.outage()
 
     def _no_leader(self) -> NoLeader:
-        return NoLeader(f"{self._outage()}; nothing was written")
+        return NoLeader(self._outage())
 
 
 class NoRoute:
@@ -218,7 +218,7 @@ class NoRoute:
         """Raise `ServersNeeded`."""
         raise ServersNeeded(
             "this request needs servers, and this agent is serverless: it offers services, but no "
-            "KV store, sessions or locks. Nothing was done; start servers to use them"
+            "KV store, sessions or locks. Start servers to use them"
         )
 
 
@@ -281,7 +281,7 @@ class Forwarder:
                 except ConnectionLost as lost:
                     if not request.REPEATABLE:
                         raise
-                    error = NoServers(str(lost))
+                    error = NoServers(reason_of(lost))
                 except NoLeader:
                     self._leaderless, self._current = address, None
                     raise

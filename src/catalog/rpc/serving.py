@@ -381,9 +381,8 @@ class Decoder:
         kind = self._kinds.get(method)
         if kind is None:
             raise ProtocolError(
-                f"the agent or a server does not know the request {method[:40]!r}, so nothing was "
-                f"done: open the agent and all servers with the feature that declares it, or "
-                f"upgrade them"
+                f"the agent or a server does not know the request {method[:40]!r}: open the agent "
+                f"and all servers with the feature that declares it, or upgrade them"
             )
         request: Request[Any] = loads(body, kind, validate=True)
         return request

@@ -103,7 +103,6 @@ def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
         return
     is_at = "does not exist" if old is None else f"is at index {found}"
     raise Refuse(
-        f"{what % names} {is_at}, and {cas} was expected; nothing changed: read it again and "
-        f"decide then",
+        f"{what % names} {is_at}, and {cas} was expected: read it again and decide then",
         Refusal.CONFLICT,
     )

@@ -34,10 +34,9 @@ def _encoded(
         return dumps(outcome, AppliedFormat(command, active))
     except Exception as error:  # noqa: BLE001 - the classes of a result are the user's code
         raise_if_local(error)
-        why = str(error).partition("; nothing")[0]
         return WithoutResult(
-            f"the command {type(command).__name__} was applied in entry {outcome.index}, but its "
-            f"result cannot be sent ({why}); do not repeat it: read its effect from the state"
+            f"the result of {type(command).__name__} in entry {outcome.index} cannot be sent: "
+            f"{error}"
         )
 
 

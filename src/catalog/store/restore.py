@@ -167,5 +167,5 @@ class AppendChunk(Command[None]):
 
 
 def _refuse(why: str) -> Refuse:
-    text = f"{why}; nothing was restored, and the received chunks were dropped: begin again"
+    text = f"{why}; the received chunks were dropped: begin again"
     return Refuse(text, Refusal.MALFORMED)

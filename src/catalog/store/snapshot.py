@@ -182,7 +182,7 @@ class ItemReader(Generic[T]):
             begin = start + LENGTH_BYTES
             length = int.from_bytes(data[start:begin], "big")
             if length > ITEM_BYTES_MAX:
-                raise ProtocolError(f"a part of {length} bytes in a snapshot; nothing was restored")
+                raise ProtocolError(f"a part of {length} bytes in a snapshot")
             if len(data) - begin < length:
                 break
             start = begin + length
@@ -192,12 +192,12 @@ class ItemReader(Generic[T]):
                 self._result = end.value
         del data[:start]
         if self._result is not None and data:
-            raise ProtocolError("bytes after the end of a snapshot; nothing was restored")
+            raise ProtocolError("bytes after the end of a snapshot")
 
     def finish(self) -> T:
         """Return the content; raise `ProtocolError` if the snapshot was not complete."""
         if self._result is None:
-            raise ProtocolError("the snapshot ends too early; nothing was restored")
+            raise ProtocolError("the snapshot ends too early")
         return self._result
 
 
@@ -223,8 +223,8 @@ def _read_image(
     summary = _value((yield), Summary)
     if missing := higher(summary.versions, versions):
         raise UnsupportedSnapshot(
-            f"the snapshot needs {describe(missing)}; nothing was restored: start this "
-            f"server, and all others, with a release that has it"
+            f"the snapshot needs {describe(missing)}: start this server, and all others, with a "
+            f"release that has it"
         )
     read = _reader(db, summary, cluster, is_backup=bool(skipped))
     contents = {table: table.create(db, table) for table in db.tables.values()}
@@ -232,8 +232,8 @@ def _read_image(
         name, index = _value(item, tuple[str, int])
         if name not in db.tables:
             raise UnsupportedSnapshot(
-                f"the snapshot has the table {name!r}, which is not among those of this "
-                f"server's features; nothing was restored"
+                f"the snapshot has the table {name!r}, which is not among those of this server's "
+                f"features"
             )
         if name == skipped:
             while (yield):
@@ -272,8 +272,8 @@ def _reader(
                 plain = step.read(key, plain)
         except Untranslatable as error:
             raise UnsupportedSnapshot(
-                f"the snapshot has {error} in the table {key[1:]!r}, which needs a newer "
-                f"release on this server and all others; nothing was restored"
+                f"the snapshot has {error} in the table {key[1:]!r}, which needs a newer release "
+                f"on this server and all others"
             ) from None
         return _value(dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX), kind)
 
@@ -306,6 +306,6 @@ def _check_header(header: bytes) -> None:
     check_header(header, HEADER, file="the snapshot", error=UnsupportedSnapshot)
     if header != HEADER:
         raise UnsupportedSnapshot(
-            f"a snapshot of the catalog starts with {HEADER!r}, this one with {header!r}; "
-            f"nothing was restored: another program wrote it"
+            f"a snapshot of the catalog starts with {HEADER!r}, this one with {header!r}: another "
+            f"program wrote it"
         )

@@ -107,7 +107,7 @@ class ReplicatedStore(Store):
         if command is None or not self.schema.is_public(command):
             command = entry.value = self._decode_request(entry.data)
             if not self.schema.is_public(command):
-                raise ProtocolError("only servers may write this command; nothing changed")
+                raise ProtocolError("only servers may write this command")
         return command
 
     def apply(self, entries: Entries) -> Sequence[Applied]:
@@ -190,8 +190,8 @@ class ReplicatedStore(Store):
             log.exception("the command %s in entry %d failed, and was undone", name, self.applied)
             self.undo()
             text = (
-                f"the command {name} in entry {self.applied} raised {type(error).__name__}; "
-                f"nothing changed: the log of each server has the traceback"
+                f"the command {name} in entry {self.applied} raised {type(error).__name__}: the "
+                f"log of each server has the traceback"
             )
             outcome, edits = Applied(self.applied, Refusal.FAILED, text), {}
         self._commit(edits)
@@ -256,7 +256,7 @@ class ReplicatedStore(Store):
 
         """
         if self.active is None:
-            raise TooNew("the cluster has not recorded its release yet; nothing was written")
+            raise TooNew("the cluster has not recorded its release yet")
         if self.active.is_own and all(map(is_ours, map(type, parts_of(command)))):
             return payload
         return dumps(command, CommandFormat({}, self.active), bytes_max=COMMAND_BYTES_MAX)
@@ -387,6 +387,6 @@ class ReplicatedStore(Store):
 
 def _stopped(why: str) -> str:
     return (
-        f"this server stops, because {why}; nothing was skipped, and its data is intact: restart "
-        f"it with the release and the features that the other servers have"
+        f"this server stops, because {why}; its data is intact: restart it with the release and "
+        f"the features that the other servers have"
     )

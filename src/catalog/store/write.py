@@ -138,9 +138,7 @@ def outcome_of(answer: Any) -> Applied:
     try:
         applied: Applied = unpacked(answer)
     except ProtocolError as error:
-        raise AppliedWithoutResult(
-            f"the command was applied, but its result cannot be read ({error}); do not repeat it"
-        ) from error
+        raise AppliedWithoutResult(f"the result cannot be read: {error}") from error
     return applied
 
 

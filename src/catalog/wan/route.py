@@ -25,6 +25,7 @@ from catalog.wan.pool import Pool
 from catalog.wan.requests import Datacenter, Datacenters
 from catalog.wan.view import WanMember, WanView
 from quorumkit.addresses import Address
+from quorumkit.errors import reason_of
 
 LOOK_SECONDS: Final = 0.5
 """The longest age of the view of the other data centres by which a request is sent."""
@@ -47,8 +48,8 @@ class DirectWanRoute:
         servers = self._servers(there) or self._pool.view().servers(there)
         if not servers:
             raise NoPath(
-                f"no data centre {there!r} is known, only {', '.join(self._pool.view().names)}; "
-                f"nothing was done: correct the name, or join it (catalog join --wan)"
+                f"no data centre {there!r} is known, only {', '.join(self._pool.view().names)}: "
+                f"correct the name, or join it (catalog join --wan)"
             )
         failed = not servers[0].alive
         try:
@@ -58,11 +59,11 @@ class DirectWanRoute:
         except NoServers as error:
             why = "all of them have failed, as seen from here" if failed else "the link may be cut"
             raise NoPath(
-                f"no server of data centre {there!r} was reached: {why}; nothing was written (the "
-                f"last attempt: {error})"
+                f"no server of data centre {there!r} was reached: {why} (the last attempt: "
+                f"{reason_of(error)})"
             ) from error
         except (Unavailable, Indeterminate) as error:
-            raise type(error)(f"data centre {there!r}: {error}") from error
+            raise type(error)(f"data centre {there!r}: {reason_of(error)}") from error
 
     def _servers(self, there: str) -> list[WanMember]:
         return self._pool.view(age=LOOK_SECONDS).servers(there)
@@ -104,7 +105,7 @@ class IndirectWanRoute:
                 return self._only_datacenter()
             raise NoPath(
                 f"data centre {self._datacenter!r} is alone: none of its servers has bind_wan, "
-                f"where it would meet others; nothing was done"
+                f"where it would meet others"
             )
         return await self._forwarder.ask(request, no_forward=no_forward)
 

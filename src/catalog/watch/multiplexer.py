@@ -27,7 +27,7 @@ from catalog.rpc.request import Ask
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.topics import Topic
 from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
-from quorumkit.errors import first_error
+from quorumkit.errors import first_error, reason_of
 
 SIGN_OF_LIFE_SECONDS: Final = 5.0
 """The server answers after this time even without changes, as a keepalive."""
@@ -165,7 +165,7 @@ class WatchSession:
             if not follower.done.is_set():
                 self._release(receiver)
         if follower.error is not None:
-            raise type(follower.error)(str(follower.error))
+            raise type(follower.error)(reason_of(follower.error))
 
     def current(self, receiver: Receiver) -> float:
         """See `Transport.current`."""

@@ -121,8 +121,8 @@ class Queue(Generic[V]):
         """Add an item at the end, and return the new length. Raise ValueError above 8 MiB."""
         if not fits_into_result(item):
             raise ValueError(
-                "the item takes more than 8 MiB, so `take` could not return it; nothing was "
-                "changed: store its data elsewhere, and put a reference into the queue"
+                "the item takes more than 8 MiB, so `take` could not return it: store its data "
+                "elsewhere, and put a reference into the queue"
             )
         self.items.append(item)
         return len(self.items)

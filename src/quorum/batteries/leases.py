@@ -199,7 +199,7 @@ def _size(change: Change[Any]) -> int:
 
 def _deadline(ttl: float, at: Moment) -> float:
     if not 0 < ttl < inf:
-        raise ValueError(f"ttl is {ttl} s, must be above 0 and finite; nothing was changed")
+        raise ValueError(f"ttl is {ttl} s, must be above 0 and finite")
     return at.time + ttl
 
 

@@ -262,7 +262,7 @@ class Batches:
             batch.fail(error)
         else:
             if not all(call.is_over for call in batch.calls):
-                batch.fail(Indeterminate("the reply is incomplete; the request may have happened"))
+                batch.fail(Indeterminate("the reply is incomplete"))
         finally:
             self._running -= 1
 

@@ -5,7 +5,6 @@ All requests that are repeated go through `retry`: those of sessions, of replica
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Iterator
 from math import inf
 from random import Random
@@ -21,6 +20,7 @@ from quorum.errors import (
     Stopped,
     Unavailable,
 )
+from quorumkit.errors import reason_of
 
 T = TypeVar("T")
 
@@ -116,17 +116,9 @@ def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> ProposalE
     what = f"no success within {seconds:.0f} s"
     if in_doubt:
         return indeterminate(what, last)
-    return Unavailable(f"{what}, nothing was written. The last error: {last}")
+    return Unavailable(f"{what}. The last error: {reason_of(last)}")
 
 
 def indeterminate(what: str, last: Exception) -> Indeterminate:
     """Return the error for a request that may have happened, whatever its last attempt says."""
-    text = re.sub(
-        r"nothing (was (written|changed|done|sent)|changed)",
-        "that attempt had no effect",
-        str(last),
-    )
-    return Indeterminate(
-        f"{what}, it may have happened, or may yet: read the state before a retry. The last "
-        f"error: {text}"
-    )
+    return Indeterminate(f"{what}. The last error: {reason_of(last)}")

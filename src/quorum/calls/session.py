@@ -119,8 +119,8 @@ class Session:
                 await self._room.park()
             if wait.cancelled_caught:
                 raise Unavailable(
-                    f"no success within {timeout:.0f} s, nothing was written: an earlier command "
-                    f"of this session still waits for its result"
+                    f"no success within {timeout:.0f} s: an earlier command of this session still "
+                    f"waits for its result"
                 )
             self._admitted -= 1
             waited += trio.current_time() - began
@@ -216,12 +216,8 @@ class Session:
         return result
 
     def _make_expired(self, in_doubt: bool) -> SessionExpired:  # noqa: FBT001 - see FinalError
-        if in_doubt:
-            fate = "it may have been applied earlier, but cannot be applied later: read the state"
-        else:
-            fate = "it never happened, and will not"
         return SessionExpired(
-            f"session {self.id} has ended before the command had a result; {fate}",
+            f"session {self.id} has ended before the command had a result",
             never_happened=not in_doubt,
         )
 
@@ -350,7 +346,7 @@ class LazySession:
                 )
             except SessionExpired as expired:
                 if not expired.never_happened:
-                    raise Indeterminate(str(expired)) from expired
+                    raise Indeterminate(expired.reason) from expired
                 waited = trio.current_time() - began
 
     async def close(self) -> None:

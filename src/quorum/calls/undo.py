@@ -97,7 +97,7 @@ class Claim(Generic[T]):
             await self._claims.room.acquire()
             if not self._claims.start(self._run):
                 self._claims.room.release()
-                raise Stopped("this replica or client is closed; nothing was written")
+                raise Stopped("this replica or client is closed", in_doubt=False)
             try:
                 await self._answered.wait()
             except BaseException:
@@ -110,10 +110,10 @@ class Claim(Generic[T]):
             if self._result is not None:
                 self._is_abandoned = True  # there is nothing to undo
                 raise self._result.error
-            raise Stopped("this replica or client was closed; the request may have happened")
+            raise Stopped("this replica or client was closed during the request")
         raise Indeterminate(
-            f"no success within {timeout:g} s; if the request has happened, or does later, it is "
-            f"undone when a majority answers again"
+            f"no success within {timeout:g} s; any effect of the request is undone when a majority "
+            f"answers again"
         )
 
     def abandon(self) -> None:

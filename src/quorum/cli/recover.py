@@ -124,7 +124,7 @@ def perform(plan: Plan, *, disk: Disk) -> None:
     found, _ = files.load()
     try:
         if found != plan.found:
-            raise StorageError("the journal has changed meanwhile; nothing was recovered")
+            raise StorageError("the journal has changed meanwhile")
         files.persist([plan.order])
     finally:
         files.close()

@@ -88,8 +88,8 @@ def unpack(snapshot: bytes) -> tuple[Image, bytes]:
     if not snapshot.startswith(MAGIC):
         raise ValueError(
             f"a snapshot with sessions starts with {MAGIC!r}, this one with "
-            f"{snapshot[: len(MAGIC)]!r}; nothing was restored: it is of another version, or of a "
-            f"machine without sessions"
+            f"{snapshot[: len(MAGIC)]!r}; it is of another version, or of a machine without "
+            f"sessions"
         )
     try:
         end = _HEAD.size + _HEAD.unpack_from(snapshot)[1]
@@ -99,7 +99,7 @@ def unpack(snapshot: bytes) -> tuple[Image, bytes]:
         _check_table(image)
         _check(pack(image) == snapshot[:end], "the table is not in its one valid encoding")
     except (struct.error, cbor2.CBORDecodeError, TypeError, ValueError) as error:
-        raise ValueError(f"{error}: this snapshot is damaged; nothing was restored") from None
+        raise ValueError(f"{error}: this snapshot is damaged") from None
     return image, snapshot[end:]
 
 

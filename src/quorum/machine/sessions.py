@@ -57,14 +57,11 @@ from quorum.machine.state_machine import (
     check_usable,
 )
 
-EXPIRED: Final = SessionEnded(
-    "this session has ended, or never existed; the command was not applied now, and will not be, "
-    "but an earlier attempt may have been: read the state, then open another session"
-)
+EXPIRED: Final = SessionEnded("this session has ended, or never existed: open another session")
 """The result of a command whose session is not in the table."""
 
 FORGOTTEN: Final = Failed(
-    "the client has said that it has the result of this command; it was not applied again"
+    "the client has said that it has the result of this command, so it is not applied again"
 )
 """The result of a command below the window."""
 
@@ -77,9 +74,7 @@ CACHE_BYTES_MAX: Final = 64 << 20
 SMALL_RESULT_BYTES: Final = 128
 """Results up to this size are always stored, since a placeholder would be no smaller."""
 
-_NOT_CACHED: Final = WithoutResult(
-    "the command was applied, but there was no room to keep its result: read it"
-)
+_NOT_CACHED: Final = WithoutResult("there was no room to keep the result: read the state")
 
 
 @define(eq=False)
@@ -298,8 +293,8 @@ class Sessions(StateMachine):
         if image.limits != self._limits:
             raise ValueError(
                 f"this snapshot was made with {image.limits.named()}, this machine with "
-                f"{self._limits.named()}; nothing was restored: every replica needs the limits "
-                f"that the cluster began with"
+                f"{self._limits.named()}: every replica needs the limits that the cluster began "
+                f"with"
             )
         return image, rest
 
@@ -407,7 +402,7 @@ class Sessions(StateMachine):
         try:
             request, key, sequence, below = parse(envelope)
         except ValueError as error:
-            return partial(Failed, f"this envelope is invalid, nothing was applied: {error}")
+            return partial(Failed, f"this envelope is invalid: {error}")
         if request is Request.OPEN:
             return self._open(key or index, parse_ttl(envelope))
         if request is Request.CLOSE:
@@ -435,7 +430,7 @@ class Sessions(StateMachine):
         window = self._limits.window_max
         if sequence - session.below >= window:
             reason = f"command {sequence} is outside the window of {window} from {session.below}"
-            return partial(Failed, f"{reason}; nothing was applied: wait for earlier results")
+            return partial(Failed, f"{reason}: wait for earlier results")
         kept = session.results[sequence] = _ResultSlot()
         if self._dropped:
             kept.dropped, self._dropped = self._dropped, []
@@ -513,9 +508,7 @@ def _replacement(answer: Any, error: ValueError) -> Failed | WithoutResult:
     if isinstance(answer, Failed):
         reason = f"{answer.reason}".encode(errors="replace")[: RESULT_BYTES_MIN // 2]
         return Failed(reason.decode(errors="ignore"))
-    return WithoutResult(
-        f"the command was applied, but its result cannot be kept for a repetition: {error}"
-    )
+    return WithoutResult(f"the result cannot be kept for a repetition: {error}")
 
 
 def _nothing() -> None:

@@ -279,8 +279,8 @@ def check_version(machine: StateMachine, version: int, index: Index) -> None:
     if version > machine.version:
         raise MachineTooOld(
             f"from entry {index} on the cluster uses version {version} of the machine's commands, "
-            f"the machine here understands version {machine.version}: this server stops, nothing "
-            "was applied with the wrong version; install the newer release, then restart it"
+            f"the machine here understands version {machine.version}, so this server stops: "
+            f"install the newer release, then restart it"
         )
 
 

@@ -60,7 +60,7 @@ class Tls:
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
             raise ConfigError(
                 f"TLS cannot be used with certificate {self.certificate}, key {self.key} and "
-                f"authority {self.authority}: {error}; nothing was started"
+                f"authority {self.authority}: {error}"
             ) from error
 
     def _log_old_files_in_use(self, error: Exception) -> None:

@@ -146,7 +146,7 @@ def encode(message: Message) -> bytes:
     try:
         return _encode(message)
     except (struct.error, ValueError) as error:
-        raise ProtocolError(f"this message cannot be encoded and was not sent: {error}") from error
+        raise ProtocolError(f"this message cannot be encoded: {error}") from error
 
 
 def decode(data: bytes) -> Message:
@@ -355,7 +355,7 @@ def encode_hello(hello: Hello) -> bytes:
     ids = hello.identity.server_id, hello.identity.cluster_id, hello.identity.proposed_id
     texts = [text.encode() for text in (hello.cluster, hello.sender, *ids)]
     if max(map(len, texts)) > NAME_BYTES_MAX or not all(texts[:2]):
-        raise ProtocolError(f"a name must have 1 to {NAME_BYTES_MAX} bytes; nothing was sent")
+        raise ProtocolError(f"a name must have 1 to {NAME_BYTES_MAX} bytes")
     head = (hello.version, _HELLO, hello.oldest_version, hello.purpose)
     return _HELLO_BODY.pack(*head, *map(len, texts)) + b"".join(texts)
 

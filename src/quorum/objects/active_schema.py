@@ -32,8 +32,8 @@ STATE: Final = ""
 """The key of the state's schema. That of a command's arguments is the command's name."""
 
 UNTIL_ALL: Final = (
-    "nothing was written: it works once all servers run this release, so upgrade or remove the "
-    "others. If all do, the leader's log says whether a migration has failed"
+    "it works once all servers run this release, so upgrade or remove the others. If all do, the "
+    "leader's log says whether a migration has failed"
 )
 """The advice for a call that uses something new."""
 
@@ -80,7 +80,7 @@ def _refusal(key: str, place: str, problem: str, *, is_backup: bool) -> MachineT
     where = f"`{key.removeprefix('.')}`" if key else "the state"
     what = f"`{place.lstrip('[].')}` in {where}" if place else where
     if is_backup:
-        return MachineTooOld(f"in this release {what} {problem}; nothing was restored")
+        return MachineTooOld(f"in this release {what} {problem}")
     return MachineTooOld(
         f"in this release {what} {problem}. This server stops, and its data is intact: start it "
         f"with the release that the cluster has activated, or with one that only adds to that"

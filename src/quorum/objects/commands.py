@@ -235,7 +235,7 @@ class CommandMethod:
         try:
             given = self._signature.bind(*args, **kwargs)
         except TypeError as error:
-            raise TypeError(f"{self}: {error}; nothing was written") from None
+            raise TypeError(f"{self}: {error}") from None
         given.apply_defaults()
         return given.arguments
 
@@ -248,14 +248,11 @@ class CommandMethod:
                 arrives = forms[name].arrives(value)
             except Exception as error:
                 raise TypeError(
-                    f"{self}: `{name}` cannot be serialized, {error!r:.200}; nothing was written: "
-                    f"{TYPES_ADVICE}"
+                    f"{self}: `{name}` cannot be serialized, {error!r:.200}; {TYPES_ADVICE}"
                 ) from error
             if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
-                    f"{self}: `{name}{found[0]:.80}` {found[1]}; nothing was written: give what "
-                    f"its annotation says, time zones as fixed offsets, and at most "
-                    f"{ARGUMENT_DEPTH_MAX} levels of nesting"
+                    f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation says"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
         if shared:
@@ -275,7 +272,7 @@ class CommandMethod:
         try:
             return shared_places(arguments)
         except ValueError as error:
-            raise TypeError(f"{self}: in its arguments {error}; nothing was written") from None
+            raise TypeError(f"{self}: in its arguments {error}") from None
 
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
@@ -286,8 +283,8 @@ class CommandMethod:
             return read_answer(plain, self._result.typed, lambda: self.result_schema)
         except Exception as error:
             raise AppliedWithoutResult(
-                f"{self} was applied, but its result does not match its return annotation, "
-                f"{error!r:.200}: correct the annotation, or the method"
+                f"the result of {self} does not match its return annotation, {error!r:.200}: "
+                f"correct the annotation, or the method"
             ) from error
 
     def client_result(self, data: bytes) -> Any:
@@ -315,9 +312,9 @@ class CommandMethod:
         for variable, kind in self._held.items():
             if variable in self._result_variables and not needs_no_type(kind):
                 raise TypeError(
-                    f"{self} returns values of {kind!r:.100}, which this client cannot know; "
-                    f"nothing was written: pass the type of the whole object to `connect`, as in "
-                    f"`connect(servers, Queue[Job])` or `connect(servers, App)`"
+                    f"{self} returns values of {kind!r:.100}, which this client cannot know: pass "
+                    f"the type of the whole object to `connect`, as in `connect(servers, "
+                    f"Queue[Job])` or `connect(servers, App)`"
                 )
 
     def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
@@ -442,7 +439,7 @@ def command_of(method: Callable[..., Any]) -> CommandMethod:
     known = marked(method)
     if known is None:
         name = getattr(method, "__qualname__", repr(method))
-        raise TypeError(f"{name} is not a command, nothing was written: mark it with `@command`")
+        raise TypeError(f"{name} is not a command: mark it with `@command`")
     return known
 
 

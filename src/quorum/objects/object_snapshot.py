@@ -91,9 +91,9 @@ class ObjectSnapshots:
         except Exception as error:
             raise_if_local(error)
             raise MachineTooOld(
-                f"this release cannot read a snapshot of {self._name}, {error!r:.300}; nothing was "
-                f"restored, this server stops: install the newer release. If there is none, give "
-                f"fields their old names and types back, and new ones a default"
+                f"this release cannot read a snapshot of {self._name}, {error!r:.300}, so this "
+                f"server stops: install the newer release. If there is none, give fields their old "
+                f"names and types back, and new ones a default"
             ) from error
 
     def _encode(

@@ -175,8 +175,8 @@ class Replicated(StateMachine, Generic[S]):
         kind = type(part_of(self.state, path))
         if found is None or not (found.method is wanted.method or _inherits(kind, wanted)):
             raise TypeError(
-                f"{wanted} is not a command of {kind.__name__}, nothing was written: if a field "
-                f"has it, ask that one, `replica.part(lambda it: it.field).do({wanted}, ...)`"
+                f"{wanted} is not a command of {kind.__name__}; if a field has it, ask that one, "
+                f"`replica.part(lambda it: it.field).do({wanted}, ...)`"
             )
         return found
 
@@ -184,7 +184,7 @@ class Replicated(StateMachine, Generic[S]):
         """Return the path and the command for a name in the log, or raise TypeError."""
         if name not in self._commands:
             kind = type(self.state).__name__
-            raise TypeError(f"{kind} has no command {name!r:.100}; nothing was written")
+            raise TypeError(f"{kind} has no command {name!r:.100}")
         return self._commands[name]
 
     @property
@@ -314,9 +314,8 @@ class Replicated(StateMachine, Generic[S]):
             plain = command.plain_result(result)
         except TypeError:  # its text may differ between replicas
             return WithoutResult(
-                f"{command} was applied, but its result, of type {type(result).__name__}, cannot "
-                f"be serialized unchanged: return what its annotation says, or correct the "
-                f"annotation"
+                f"the result of {command}, of type {type(result).__name__}, cannot be serialized "
+                f"unchanged: return what its annotation says, or correct the annotation"
             )
         if self.schema is not None and not self.schema.is_own:
             with suppress(Untranslatable):
@@ -351,9 +350,7 @@ class Replicated(StateMachine, Generic[S]):
             raise_if_local(error)
             name = plain = schema = None
         if not (isinstance(name, str) and isinstance(plain, dict)):
-            return Failed(
-                "this is not an encoded method call, nothing was applied: use `Replica.do`"
-            )
+            return Failed("this is not an encoded method call: use `Replica.do`")
         if carried and not name:  # see `encode_schema`
             return b""
         known = self._commands.get(name)

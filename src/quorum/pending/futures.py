@@ -219,18 +219,14 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             return differs()
         case Refusal.OVERLOADED:
             return Overloaded(
-                "too many bytes wait for a majority or for the state machine; nothing was written: "
-                "back off, then retry"
+                "too many bytes wait for a majority or for the state machine: back off, then retry"
             )
         case Refusal.PAUSED | Refusal.TOO_EARLY:
-            return Overloaded(f"{refusal.reason.value}; nothing was written: back off, then retry")
+            return Overloaded(f"{refusal.reason.value}: back off, then retry")
         case Refusal.NO_TAKEOVER:
             return ChangeRefused(f"{refusal.reason.value}; check which server leads, then retry")
         case Refusal.UNKNOWN:
-            return Indeterminate(
-                "the request was forwarded to the leader, which has not answered: it may have "
-                "happened or may yet; read the state before a retry"
-            )
+            return Indeterminate("the request was forwarded to the leader, which has not answered")
         case (
             Refusal.CHANGE_PENDING
             | Refusal.CONFLICT
@@ -242,54 +238,44 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             | Refusal.REHEARSAL_OUTDATED
         ):
             detail = f" ({refusal.detail})" if refusal.detail else ""
-            return ChangeRefused(f"{refusal.reason.value}{detail}; nothing was changed")
+            return ChangeRefused(f"{refusal.reason.value}{detail}")
 
 
 def removed() -> ServerRemoved:
     """Return the error for a request at a server that does not belong to the cluster any more."""
     return ServerRemoved(
-        "this server was removed from the cluster; nothing was written: ask another server, and "
-        "stop this one"
+        "this server was removed from the cluster: ask another server, and stop this one",
+        in_doubt=False,
     )
 
 
 def differs() -> StateDiffers:
     """Return the error for a request at a server whose state is not that of the majority."""
-    return StateDiffers(
-        f"{Refusal.DIFFERS.value}; nothing was written: ask another server, and see this one's log"
-    )
+    return StateDiffers(f"{Refusal.DIFFERS.value}: ask another server, and see this one's log")
 
 
 def superseded() -> ProposalError:
     """Return the error for a command at whose index another term's entry was applied."""
-    return Superseded(
-        "another leader's entry took the place of this one: it is never applied; retrying is safe"
-    )
+    return Superseded("another leader's entry took the place of this one: retry")
 
 
 def skipped() -> ProposalError:
     """Return the error for a command whose index is covered by a snapshot."""
     return Indeterminate(
         "a snapshot from the leader replaced this part of the log, so the outcome cannot be seen "
-        "here: it may have happened; read the state before a retry"
+        "here"
     )
 
 
 def overdue(silent: tuple[NodeId, ...] = ()) -> ProposalError:
     """Return the error for a command that the log has not decided since the leader was lost."""
     reason = f" ({', '.join(silent)} do not answer)" if silent else ""
-    return Indeterminate(
-        f"the leader was lost, and no new one has decided since{reason}: it may have happened or "
-        f"may yet; read the state before a retry"
-    )
+    return Indeterminate(f"the leader was lost, and no new one has decided since{reason}")
 
 
 def timed_out() -> ProposalError:
     """Return the error for a change that has no result after the server's timeout."""
-    return Indeterminate(
-        "the request has no result in time: it may have happened or may yet; read the state before "
-        "a retry"
-    )
+    return Indeterminate("the request has no result in time")
 
 
 def read_timed_out() -> ProposalError:
@@ -300,26 +286,24 @@ def read_timed_out() -> ProposalError:
 def stalled() -> ProposalError:
     """Return the error for a command that this server cannot apply, because its disk hangs."""
     return Indeterminate(
-        "the disk of this server has stalled during the request: it may have happened or may yet; "
-        "read the state at another server before a retry"
+        "the disk of this server has stalled during the request: ask another server"
     )
 
 
 def interrupted() -> ProposalError:
     """Return the error for a command that was in the log when this server ended its service."""
     return Indeterminate(
-        "this server stopped, or was removed, during the request: it may have happened or may yet; "
-        "read the state at another server before a retry"
+        "this server stopped, or was removed, during the request: ask another server"
     )
 
 
 def stopped() -> QuorumError:
     """Return the error for a request that came after the server was stopped."""
-    return Stopped("this server has stopped; nothing was written: ask another one")
+    return Stopped("this server has stopped: ask another one", in_doubt=False)
 
 
 def _partly(waiter: Future) -> ProposalError:
     return Indeterminate(
-        f"the first {len(waiter.results)} of {waiter.result_count} commands happened, in order; "
-        f"the others may or may not: read the state before a retry"
+        f"the first {len(waiter.results)} of {waiter.result_count} commands happened, in order, "
+        f"and the others have no result"
     )

@@ -145,7 +145,7 @@ class Pending(Generic[F, S]):
         if len(commands) > COMMANDS_MAX:
             raise ValueError(f"{len(commands)} commands in one call, the limit is {COMMANDS_MAX}")
         if set(map(type, commands)) != {bytes}:
-            raise TypeError("each command must be bytes; nothing was proposed")
+            raise TypeError("each command must be bytes")
         waiter = self._future()
         waiter.result_count = len(commands)
         group = self._group_with_room(len(commands), sum(map(len, commands)))
@@ -176,8 +176,7 @@ class Pending(Generic[F, S]):
         size, limit = len(members.to_bytes()), MEMBERS_BYTES_MAX // 2
         if size > limit:  # the joint configuration contains the old members as well
             raise ValueError(
-                f"the members and their addresses take {size} bytes, the limit is {limit}; nothing "
-                f"was changed"
+                f"the members and their addresses take {size} bytes, the limit is {limit}"
             )
         waiter = self._new_waiter()
         tag = self._ask(Group([waiter], change=True, leaves=leaves))
@@ -348,8 +347,8 @@ class Pending(Generic[F, S]):
     def _reject(self) -> NoReturn:
         self.raise_if_closed()
         raise Overloaded(
-            f"{self._waiting} requests wait for an answer here, which is the limit; nothing was "
-            f"written: back off, then retry"
+            f"{self._waiting} requests wait for an answer here, which is the limit: back off, then "
+            f"retry"
         )
 
     def _group_with_room(self, entries: int, size: int) -> Group:
@@ -357,15 +356,15 @@ class Pending(Generic[F, S]):
         if size > self._config.command_bytes_max:
             raise ValueError(
                 f"{size} bytes in one call are above command_bytes_max "
-                f"({self._config.command_bytes_max}); nothing was written"
+                f"({self._config.command_bytes_max})"
             )
         if self._waiting >= self._waiting_max:
             self._reject()
         if self._bytes >= self._config.tuning.pending_bytes_max:
             self.raise_if_closed()
             raise Overloaded(
-                f"commands of {self._bytes} bytes wait for the leader here, which is the limit; "
-                f"nothing was written: back off, then retry"
+                f"commands of {self._bytes} bytes wait for the leader here, which is the limit: "
+                f"back off, then retry"
             )
         self._waiting += 1
         self._bytes += size

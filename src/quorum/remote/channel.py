@@ -34,6 +34,7 @@ from quorum.remote import protocol
 from quorum.trio.futures import Waiter
 from quorumkit.addresses import parse_address
 from quorumkit.cluster_ids import succeeds
+from quorumkit.errors import reason_of
 from quorumkit.nursery import background_tasks
 from quorumkit.system import is_uwsgi_master
 from quorumkit.versions import Versions
@@ -189,7 +190,7 @@ class Channel:
         except Overloaded:
             raise  # the other servers would say the same
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:
-            self._leave(line, str(error) or f"no answer within {seconds:g} s")
+            self._leave(line, reason_of(error) or f"no answer within {seconds:g} s")
             kind = Unavailable if isinstance(error, Unavailable) else Indeterminate
             raise kind(self._describe_failures()) from None
         finally:
@@ -250,7 +251,7 @@ class Channel:
         except trio.TooSlowError:
             why = f"no answer within {CONNECT_SECONDS:g} s"
         except (OSError, QuorumError, TypeError, ValueError, trio.BrokenResourceError) as error:
-            why = str(error) or why
+            why = reason_of(error) or why
         finally:
             self._leave(line, why)
             line.close(why)
@@ -312,13 +313,12 @@ def _parse_server(text: str) -> tuple[str, str]:
 
 def closed(in_doubt: bool) -> Stopped:  # noqa: FBT001 - see FinalError
     """Return the error for a request of a client that is closed."""
-    fate = "the request may have happened, or may yet" if in_doubt else "nothing was written"
-    return Stopped(f"this client is closed; {fate}")
+    return Stopped("this client is closed", in_doubt=in_doubt)
 
 
 def _recovered(in_doubt: bool) -> ClusterRecovered:  # noqa: FBT001 - see FinalError
-    fate = "may have happened before that" if in_doubt else "had no effect"
     return ClusterRecovered(
-        f"the cluster was recovered, or restored from a backup, so acknowledged writes may be "
-        f"lost; this request {fate}: read the state again, and go on"
+        "the cluster was recovered, or restored from a backup, so acknowledged writes may be lost: "
+        "read the state again, and go on",
+        in_doubt=in_doubt,
     )

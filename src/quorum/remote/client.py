@@ -43,6 +43,7 @@ from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
 from quorum.trio.counters import CallMeter
 from quorumkit.addresses import address_list
+from quorumkit.errors import reason_of
 from quorumkit.nursery import shielded_tasks
 from quorumkit.system import require_trio
 
@@ -189,7 +190,7 @@ class Client:
     async def replace_member(self, old: NodeId, new: NodeId, address: str) -> Index:
         """See `Server.replace_member`."""
         if not old or not new:
-            raise ValueError("a server's name must not be empty; nothing was changed")
+            raise ValueError("a server's name must not be empty")
         return await self._change(old, new, address)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
@@ -252,7 +253,7 @@ def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
     try:
         return command.client_result(answer)
     except TypeError as error:
-        raise AppliedWithoutResult(f"{command} was applied, but {error}") from error
+        raise AppliedWithoutResult(f"{command}: {error}") from error
 
 
 class _Watch(AsyncIterator[R], Generic[R]):
@@ -315,7 +316,9 @@ class _RemoteSnapshot:
         try:
             part: bytes = await self.calls.attempt("backup_part", self.index, offset)
         except (ProposalError, FinalError) as error:
-            raise Unavailable(f"the backup was interrupted, take it again: {error}") from error
+            raise Unavailable(
+                f"the backup was interrupted, take it again: {reason_of(error)}"
+            ) from error
         if len(part) != min(size, self.size - offset):
             raise ProtocolError("the server has sent a part of the wrong size; no backup was saved")
         return part

@@ -38,7 +38,7 @@ def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod
 def check_query(query: Callable[..., Any]) -> None:
     """Raise TypeError unless a server can find this query by its name."""
     if marked(query) is not None:
-        raise TypeError(f"{query.__qualname__} is a command: use `do`; nothing was changed")
+        raise TypeError(f"{query.__qualname__} is a command: use `do`")
     if is_migration(query):
         raise TypeError(f"{query.__qualname__} is a migration: only an upgrade calls it")
     if not inspect.isfunction(query) or (

@@ -30,6 +30,7 @@ import cbor2
 from quorum import errors
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.framing import frame
+from quorumkit.errors import reason_of
 from quorumkit.strict_cbor import STRICT
 from quorumkit.versions import Versions, negotiate
 
@@ -97,9 +98,9 @@ def pack_error(number: int, error: Exception) -> bytes:
 def fields_of(error: Exception) -> list[Any]:
     """Encode an error. After an unexpected one the request is in doubt."""
     if isinstance(error, errors.ServerRemoved):
-        error = errors.Unavailable(str(error))
+        error = errors.Unavailable(reason_of(error))
     names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
-    text = str(error)[:4096].encode(errors="replace").decode()
+    text = reason_of(error)[:4096].encode(errors="replace").decode()
     if isinstance(error, errors.CommandFailed):
         return ["CommandFailed", text, error.details]
     return [next(names, "Indeterminate"), text]
@@ -130,7 +131,7 @@ def _error_of(fields: object) -> Exception:
         case [str(name), str(text)] if name in _ERRORS:
             return _ERRORS[name](text)
         case _:
-            return errors.Indeterminate("the reply is malformed; the request may have happened")
+            return errors.Indeterminate("the reply is malformed")
 
 
 def agree(*, client: Versions, server: Versions) -> int:

@@ -139,7 +139,7 @@ class Service:
 
     def _check_memory(self) -> None:
         if self._request_bytes > REQUEST_BYTES_MAX:
-            raise Overloaded("too many requests of clients are pending; nothing was written")
+            raise Overloaded("too many requests of clients are pending")
 
     async def _perform(self, request: list[Any], connection: Connection, number: int) -> Any:
         self._check_memory()
@@ -202,7 +202,7 @@ class Service:
     @property
     def _machine(self) -> Replicated[Any]:
         if self._replicated is None:
-            raise TypeError("this server has no replicated object; nothing was written")
+            raise TypeError("this server has no replicated object")
         return self._replicated
 
     async def _write(self, header: bytes, calls: list[bytes], answers: Answers) -> None:
@@ -368,7 +368,7 @@ class Service:
         await server.read_barrier()
         now = server.statistics()
         if now.members.joint or now.members_index > now.commit:
-            raise Overloaded("a membership change is in progress; nothing was changed")
+            raise Overloaded("a membership change is in progress")
         names = now.members.everyone
         is_old_leaving = old not in names or (new, old) in now.members.replacing
         if in_doubt and is_old_leaving and (not new or new in names):
@@ -394,7 +394,7 @@ def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None, bool]:
         case [str(name), dict(arguments), bytes(schema), True]:
             return name, arguments, schema, True
         case _:
-            raise TypeError("a call consists of a name and arguments; nothing was written")
+            raise TypeError("a call consists of a name and arguments")
 
 
 def _convert(name: str, convert: Callable[[], Any], refusal: type[Exception] = TypeError) -> Any:
@@ -402,6 +402,6 @@ def _convert(name: str, convert: Callable[[], Any], refusal: type[Exception] = T
         return convert()
     except Exception as error:
         raise refusal(
-            f"the server cannot read the arguments of {name}, {error!r:.200}; nothing was "
-            f"written: use the same class as the servers, and new values only after the upgrade"
+            f"the server cannot read the arguments of {name}, {error!r:.200}: use the same class "
+            f"as the servers, and new values only after the upgrade"
         ) from error

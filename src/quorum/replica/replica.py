@@ -154,8 +154,8 @@ class Replica(Generic[S]):
         with move_on_at(began + session.timeout):
             return await session.ask(look, began)
         raise Unavailable(
-            f"the read had no result within {session.timeout:g} s, nothing was written: if its "
-            f"query is so slow, raise the `timeout` of `open_replica`"
+            f"the read had no result within {session.timeout:g} s: if its query is so slow, raise "
+            f"the `timeout` of `open_replica`"
         )
 
     def _read(self, question: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
@@ -181,7 +181,7 @@ class Replica(Generic[S]):
 
     def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
         if marked(question) is not None:
-            raise TypeError(f"{command_of(question)} is a command: use `do`; nothing was changed")
+            raise TypeError(f"{command_of(question)} is a command: use `do`")
         return self._session.machine.look(partial(_answer, self._path, question, args, kwargs))
 
     def watch(
@@ -323,8 +323,7 @@ async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) 
 
 
 def _stopped(in_doubt: bool, kind: type[Stopped] = Stopped) -> Stopped:  # noqa: FBT001 - see FinalError
-    fate = "the request may have happened, or may yet" if in_doubt else "nothing was written"
-    return kind(f"this server has stopped; {fate}: ask another one")
+    return kind("this server has stopped: ask another one", in_doubt=in_doubt)
 
 
 @asynccontextmanager
@@ -362,9 +361,7 @@ async def open_replica(
     machine = cast("Replicated[S]", sessions.machine)
     expiring = [path for path in machine.paths if isinstance(part_of(state, path), Expiring)]
     if expiring and machine.in_thread:
-        raise ConfigError(
-            "an object with locks or leases cannot be `in_thread`; nothing was started"
-        )
+        raise ConfigError("an object with locks or leases cannot be `in_thread`")
     if machine.uses_moments and config.tuning.stamp_interval is None:
         config = tuned(config, stamp_interval=STAMP_INTERVAL)
     async with (

@@ -155,10 +155,10 @@ class JournalFiles:
             self._lock = disk.lock(directory / "lock")
         except BlockingIOError:
             raise StorageError(
-                f"{directory} is in use by another process (or storage). It was not touched. A "
-                "directory belongs to one server, so the workers of a web server cannot each open "
-                "it: run the server as a process of its own (`quorum serve`), and use "
-                "`quorum.connect` in the workers. Otherwise stop the other process"
+                f"{directory} is in use by another process (or storage). A directory belongs to "
+                f"one server, so the workers of a web server cannot each open it: run the server "
+                f"as a process of its own (`quorum serve`), and use `quorum.connect` in the "
+                f"workers. Otherwise stop the other process"
             ) from None
         try:
             recovery, recovered = self._read()
@@ -326,8 +326,8 @@ class JournalFiles:
             "first start had the wrong members"
         )
         raise AlreadyFounded(
-            f"{self._layout.directory} has the state of a cluster that {_founding(founded)}; "
-            f"one that {_founding(asked)} was asked for. Nothing was changed: {advice}"
+            f"{self._layout.directory} has the state of a cluster that {_founding(founded)}; one "
+            f"that {_founding(asked)} was asked for: {advice}"
         )
 
     def _begin(self, recovery: Recovery) -> None:

@@ -164,13 +164,13 @@ class JournalStorage:
 
         """
         if directory == "":  # as from an unset variable; `Path` would take the working directory
-            raise ConfigError("the path of the directory is empty; nothing was changed: give one")
+            raise ConfigError("the path of the directory is empty: give one")
         mark = first_mark(members)
         if members is not None and members.everyone and node not in members.everyone:
             raise ConfigError(
                 f"the cluster is to be founded with {', '.join(members.everyone)}, without this "
-                f"server, {node}; nothing was changed: correct the names, or leave the members out "
-                f"on a server that is to be added later"
+                f"server, {node}: correct the names, or leave the members out on a server that is "
+                f"to be added later"
             )
         # The application may change its working directory later.
         place = Path(directory).absolute() if disk is None else Path(directory)

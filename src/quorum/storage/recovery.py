@@ -131,8 +131,8 @@ def corrupt(
         else f"Entries up to {intact} can be read; later entries and votes are lost on this server"
     )
     error = CorruptJournal(
-        f"{name} is damaged at byte {offset}: {what}. {lost}. Nothing was changed. Restore the "
-        f"file, or rejoin with an empty directory: quorum replace {directory}"
+        f"{name} is damaged at byte {offset}: {what}. {lost}. Restore the file, or rejoin with an "
+        f"empty directory: `quorum replace {directory}`"
     )
     error.file, error.offset, error.what, error.intact = name, offset, what, intact
     return error
@@ -172,7 +172,7 @@ def _check_owner(segment: Segment, opening: Opening, *, node: NodeId, cluster: s
     if (opening.node, opening.cluster) != (node, cluster):
         raise WrongDirectory(
             f"{segment.name} belongs to server {opening.node!r} of cluster {opening.cluster!r}, "
-            f"not to {node!r} of {cluster!r}. It was not touched: correct the directory or the name"
+            f"not to {node!r} of {cluster!r}: correct the directory or the name"
         )
 
 

@@ -61,7 +61,7 @@ class Client(Generic[M]):
         It asks the server that seems to lead. `Indeterminate` may also mean that there was no
         answer in time. This method can be given to `open_session`.
         """
-        unanswered = Indeterminate("there was no answer in time: it may have happened, or may yet")
+        unanswered = Indeterminate("there was no answer in time")
         async with self._asking(unanswered) as server:
             return await server.propose(command)
 
@@ -102,7 +102,7 @@ class Client(Generic[M]):
         await trio.sleep(network.delay)
         self._next = None
         if name not in cluster.servers:
-            raise Stopped(f"{name} is down; nothing was written: ask another server")
+            raise Stopped(f"{name} is down: ask another server", in_doubt=False)
         with trio.move_on_after(PATIENCE * cluster.config.election_timeout) as wait:
             try:
                 yield cluster.servers[name]
@@ -122,7 +122,7 @@ async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable
         await cluster.run.call(lambda: workload(client))
         return
     if not cluster.servers:
-        raise Stopped("all servers are down")
+        raise Stopped("all servers are down", in_doubt=False)
     name = client.random.choice(list(cluster.servers))
     client._replica = cluster.replicas[name]  # noqa: SLF001
     with cluster.in_process_of(name):

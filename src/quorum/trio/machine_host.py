@@ -73,7 +73,7 @@ class MachineHost:
         if isinstance(machine, Sessions) and isinstance(machine.machine, OnDisk):
             raise ConfigError(
                 "`Sessions` are kept in memory, so a restart would lose those of a machine on "
-                "disk; nothing was started: use quorum.sqlite, or store request IDs in the machine"
+                "disk: use quorum.sqlite, or store request IDs in the machine"
             )
         self.machine = machine
         self.index: Index = 0
@@ -103,8 +103,7 @@ class MachineHost:
             raise
         except Exception as error:
             raise MachineFailed(
-                f"the state machine raised {error!r:.300} while opening {self.directory}; nothing "
-                f"was started. {_REPAIR}"
+                f"the state machine raised {error!r:.300} while opening {self.directory}. {_REPAIR}"
             ) from error
 
     def _open(self) -> None:
@@ -131,8 +130,7 @@ class MachineHost:
         if self.index > found.entries.last:
             raise StorageError(
                 f"the state in {self.directory} has entry {self.index}, but the log ends at "
-                f"{found.entries.last}, so they do not belong together; nothing was started. "
-                f"{_REPAIR}"
+                f"{found.entries.last}, so they do not belong together. {_REPAIR}"
             )
         if self.index < max(1, found.mark.index):
             return None

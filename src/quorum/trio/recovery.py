@@ -45,8 +45,8 @@ def begin_recovery(
     """
     if not members.voters or (node is not None and node not in members.voters):
         raise ConfigError(
-            f"the data belongs to {node!r}, which the new voters leave out; nothing was changed: "
-            f"it is the only server that has the data"
+            f"the data belongs to {node!r}, which the new voters leave out: it is the only server "
+            f"that has the data"
         )
     log = Log(found.mark, found.entries, found.base_term)
     old_id = log.members.cluster_id
@@ -55,7 +55,7 @@ def begin_recovery(
     if not used < index <= FIRST_INDEX_MAX:
         raise ConfigError(
             f"the new log cannot begin at index {index}, which must be above {used} and below "
-            f"2**60; nothing was changed: correct this machine's clock, or give the first index"
+            f"2**60: correct this machine's clock, or give the first index"
         )
     addresses = dict(log.members.addresses) | dict(members.addresses)
     new = evolve(

@@ -156,7 +156,7 @@ class Server:
             try:
                 parse_address(address)
             except ValueError as error:
-                raise ValueError(f"nothing was changed: the address of {name}: {error}") from error
+                raise ValueError(f"the address of {name}: {error}") from error
         leaves = self.id not in members.everyone
         waiter = self._pending.change(members, expected, leaves=leaves)
         index: Index = await waiter.wait()
@@ -204,11 +204,11 @@ class Server:
         members = statistics.members
         if (old is not None and old not in members.everyone) or new in members.everyone:
             raise ValueError(
-                f"nothing was changed: the members are {', '.join(members.everyone)}; a server "
-                f"that is removed must be one of them, and a new one must not"
+                f"the members are {', '.join(members.everyone)}; a server that is removed must be "
+                f"one of them, and a new one must not"
             )
         if new is None and members.voters == (old,):
-            raise ValueError(f"nothing was changed: {old} is the only voter")
+            raise ValueError(f"{old} is the only voter")
         if address is not None:
             _check_new_address(members, old, address)
         wanted = _exchanged(members, old, new, address)
@@ -395,15 +395,15 @@ def _check_new_address(members: Members, old: NodeId | None, address: str) -> No
     """Raise `ValueError` for a wildcard, or for the address of a member that is not replaced."""
     if address.rpartition(":")[0].strip("[]") in WILDCARDS:
         raise ValueError(
-            f"nothing was changed: the other servers cannot dial {address}; give the address at "
-            f"which they reach the new one"
+            f"the other servers cannot dial {address}; give the address at which they reach the "
+            f"new one"
         )
     replaced = (old, dict(members.replacing).get(old or ""))
     for name, known in members.addresses:
         if known == address and name not in replaced:
             raise ValueError(
-                f"nothing was changed: {address} is the address of {name}; give the new server an "
-                f"address of its own, or let it replace {name}"
+                f"{address} is the address of {name}; give the new server an address of its own, "
+                f"or let it replace {name}"
             )
 
 
@@ -454,7 +454,7 @@ def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
     try:
         check_name(id)
     except ValueError as error:
-        raise ConfigError(f"{error}; nothing was started") from None
+        raise ConfigError(str(error)) from None
     for what, names in (
         ("servers", [id, getattr(storage, "node", id), getattr(links, "id", id)]),
         ("clusters", [part.cluster for part in (storage, links) if hasattr(part, "cluster")]),
@@ -462,8 +462,7 @@ def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
         if len(set(names)) > 1:
             raise ConfigError(
                 f"server, storage and links were given the names of different {what}, "
-                f"{' and '.join(map(repr, dict.fromkeys(names)))}; nothing was started: give all "
-                f"of them the same"
+                f"{' and '.join(map(repr, dict.fromkeys(names)))}: give all of them the same"
             )
 
 

@@ -33,6 +33,7 @@ from quorumkit.bridge.callers import (
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Cancellable, Portal, Start, open_portal, with_portal
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
+from quorumkit.errors import IN_DOUBT, NOT_WRITTEN, with_outcome
 from quorumkit.system import acquire, require_real_threads
 
 A = TypeVar("A")
@@ -117,8 +118,8 @@ class ThreadCallers(Callers[Sleeper]):
             if result is None and scope is not None:
                 self.portal.cancel(scope)
         if result is None:
-            fate = "it may have happened, or may yet" if writes else "nothing was changed"
-            raise TimeoutError(f"there was no answer in time; {fate}")
+            outcome = IN_DOUBT if writes else NOT_WRITTEN
+            raise TimeoutError(with_outcome("there was no answer in time", outcome))
         if was_woken:  # otherwise the chain still holds it, and will release its lock
             sleeper.result = None
             self._spare.append(sleeper)

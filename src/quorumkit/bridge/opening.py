@@ -33,8 +33,7 @@ class Opening(AbstractContextManager[T]):
     def __exit__(self, *error: Any) -> bool | None:  # noqa: PYI036 - passed on as it is
         if get_ident() in self.awaited_threads:
             raise RuntimeError(
-                "this thread cannot close what waits for its end, so nothing was closed: "
-                "call `close` from another thread"
+                "this thread cannot close what waits for its end: call `close` from another thread"
             )
         return OPEN.pop(self, False) and self._manager.__exit__(*error)
 

@@ -21,6 +21,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 import trio
 from outcome import Error, Maybe
 
+from quorumkit.errors import InterruptedRequest
 from quorumkit.system import PerProcess, require_real_threads
 
 T = TypeVar("T")
@@ -46,29 +47,21 @@ class Cancellable(Protocol):
         """End it, because its caller has given up."""
 
 
-class Ended(Exception):
+class Ended(InterruptedRequest):
     """A call failed because its context manager has ended, or is in another process.
 
     `in_doubt` is True if the call had started and changes something: it may have taken effect.
     """
 
-    def __init__(self, message: str, *, in_doubt: bool = False) -> None:
-        super().__init__(message)
-        self.in_doubt = in_doubt
-
 
 def not_started() -> Ended:
     """Return the error of a call that came too late."""
-    return Ended("its context manager has ended; nothing was done: open another one")
+    return Ended("its context manager has ended: open another one", in_doubt=False)
 
 
 def interrupted(*, writes: bool) -> Ended:
     """Return the error of a call that was running when its context manager ended."""
-    if writes:
-        return Ended(
-            "its context manager ended during the call, which may have happened", in_doubt=True
-        )
-    return Ended("its context manager ended during the call; nothing was changed")
+    return Ended("its context manager ended during the call", in_doubt=writes)
 
 
 class Portal:
@@ -108,7 +101,8 @@ class Portal:
         if self.is_inherited:
             raise Ended(
                 "this process was forked, and its context manager is in the parent process: open "
-                "another one here"
+                "another one here",
+                in_doubt=False,
             )
         self._calls.append((start, reply))
 
@@ -156,7 +150,7 @@ class Portal:
             except IndexError:  # another thread empties the queue, too
                 return
             if self._problem is not None:
-                text = f"{error}. The cause: {self._problem!r}"
+                text = f"{error.reason}. The cause: {self._problem!r}"
                 error = Ended(text, in_doubt=error.in_doubt)
             reply(Error(error))
 

@@ -153,7 +153,7 @@ class Agent(Driver):
         number = next(self._numbers)
         call = self._begin(ForceLeaveRequested(number, name), number)
         if await self._wait(call, number) == 0:
-            raise NotFailed(f"{self.name} does not know a failed member {name!r}; nothing changed")
+            raise NotFailed(f"{self.name} does not know a failed member {name!r}")
 
     async def set_meta(self, meta: Mapping[str, str]) -> None:
         """Replace the metadata of this member.
@@ -179,13 +179,13 @@ class Agent(Driver):
         try:
             check_record_key(key)
         except ProtocolError as error:
-            raise RecordsTooLarge(f"{error}; nothing was published") from error
+            raise RecordsTooLarge(str(error)) from error
         mine = self._swim.records.get(self.name)
         size = record_size(key, value) if mine is None else mine.size_with(key, value)
         if size > (limit := self._config.records_bytes_max):
             raise RecordsTooLarge(
-                f"the records of {self.name} would take {size} bytes, and the limit is "
-                f"{limit}; nothing was published: shorten or delete some"
+                f"the records of {self.name} would take {size} bytes, and the limit is {limit}: "
+                f"shorten or delete some"
             )
         self._step(PublishRequested(key, value))
         await trio.lowlevel.checkpoint()
@@ -219,9 +219,9 @@ class Agent(Driver):
         try:
             event = BroadcastRequested(number, check_event_name(name), check_payload(payload))
         except ProtocolError as error:
-            raise EventTooLarge(f"{error}; the event was not sent") from error
+            raise EventTooLarge(str(error)) from error
         if await self._wait(self._begin(event, number), number) == 0:
-            raise Overloaded("too many events wait to be sent; this one was dropped, try again")
+            raise Overloaded("too many events wait to be sent: try again")
 
     @asynccontextmanager
     async def query(

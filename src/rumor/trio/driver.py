@@ -208,7 +208,7 @@ class Driver:
         try:
             self._step(event)
             if poll.is_rejected:
-                raise Overloaded("too many queries or events are under way; this one was not sent")
+                raise Overloaded("too many queries or events are under way: try again")
             yield poll
         finally:
             if not self._closed:
@@ -240,6 +240,6 @@ class Driver:
 
     def _check_open(self, *, left_is_fine: bool = False) -> None:
         if self._closed:
-            raise AgentClosed(f"{self.name} is closed; nothing was done, open a new agent")
+            raise AgentClosed(f"{self.name} is closed: open a new agent")
         if not left_is_fine and self._swim.members[self.name].health is Health.LEFT:
-            raise AgentClosed(f"{self.name} has left; nothing was done, open a new agent")
+            raise AgentClosed(f"{self.name} has left: open a new agent")

@@ -48,6 +48,7 @@ ERROR_BYTES_MAX: Final = 200
 LIST, INSTALL, USE, REMOVE = b"l", b"i", b"u", b"r"
 CHECK = b"c"
 """Like `LIST`, but it fails at a member that counts another as failed."""
+_REPEAT = "Repeat the call when all members answer"
 
 
 @frozen
@@ -131,7 +132,7 @@ class ClusterKeys:
         if lacking:
             raise KeysIncomplete(
                 f"use: {', '.join(lacking)} would be cut off, for lack of the key {wanted}; "
-                "nothing was changed, install it first",
+                f"install it first",
                 held,
             )
         return _checked("use", await self._order(USE, key), "all of them read both keys")
@@ -175,7 +176,7 @@ class ClusterKeys:
         if order in (LIST, CHECK):
             return
         if self._last is not None and query.key < self._last:
-            raise ConfigError("a later order came first; nothing was changed")
+            raise ConfigError("a later order came first")
         self._last = query.key
         match order:
             case b"i":
@@ -187,7 +188,7 @@ class ClusterKeys:
                     if self._keyring.fingerprint(each) == key.hex():
                         self._keyring.remove(each)
             case _:
-                raise ConfigError(f"unknown order {order!r}; nothing was changed")
+                raise ConfigError(f"unknown order {order!r}")
 
     async def _remove(self, wanted: str, *, force: bool) -> KeyReport:
         """Let all members remove a key that we may not hold ourselves, by its fingerprint."""
@@ -196,7 +197,7 @@ class ClusterKeys:
         if using:
             raise KeysIncomplete(
                 f"remove: {', '.join(using)} would be cut off, because they use the key {wanted}; "
-                "nothing was changed, let them use another one first",
+                f"let them use another one first",
                 held,
             )
         report = await self._order(REMOVE, bytes.fromhex(wanted))
@@ -207,12 +208,14 @@ class ClusterKeys:
         report = await self._order(LIST if force else CHECK)
         if report.failed:
             raise KeysIncomplete(
-                f"{step}: {report}; nothing was changed. A failed member that still runs would be "
-                "cut off for good. Repeat the call when it has returned, or was dismissed at the "
-                "members that count it as failed, or with `force`",
+                f"{step}: {report}. A failed member that still runs would be cut off for good. "
+                f"Repeat the call when it has returned, or was dismissed at the members that count "
+                f"it as failed, or with `force`",
                 report,
             )
-        return _checked(step, report, "nothing was changed")
+        if not report.is_complete:
+            raise KeysIncomplete(f"{step}: {report}. {_REPEAT}", report)
+        return report
 
     async def _order(self, order: bytes, key: bytes = b"") -> KeyReport:
         """Send an operation to all members, and again to those that do not answer."""
@@ -251,9 +254,7 @@ def parse_answer(payload: bytes) -> Held:
 
 def _checked(step: str, report: KeyReport, state: str) -> KeyReport:
     if not report.is_complete:
-        raise KeysIncomplete(
-            f"{step}: {report}; {state}. Repeat the call when all members answer", report
-        )
+        raise KeysIncomplete(f"{step}: {report}; {state}. {_REPEAT}", report, has_begun=True)
     return report
 
 

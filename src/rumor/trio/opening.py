@@ -173,13 +173,11 @@ async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:
 
 def _address(argument: str, address: Address | str) -> Address:
     if not isinstance(address, str) and not (isinstance(address, Sequence) and len(address) == 2):
-        raise ConfigError(
-            f"{argument}: {address!r} is not host:port or a pair of both; nothing was started"
-        )
+        raise ConfigError(f"{argument}: {address!r} is not host:port or a pair of both")
     try:
         host, port = parse_address(address) if isinstance(address, str) else address
     except ValueError as error:
-        raise ConfigError(f"{argument}: {error}; nothing was started") from error
+        raise ConfigError(f"{argument}: {error}") from error
     return host, port
 
 

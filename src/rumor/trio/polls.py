@@ -110,7 +110,7 @@ class Question:
         try:
             self._reply(self._query, check_answer(payload))
         except ProtocolError as error:
-            raise QueryInvalid(f"{error}; the answer was not sent, shorten it") from error
+            raise QueryInvalid(f"{error}: shorten the answer") from error
         await trio.lowlevel.checkpoint()
 
 
@@ -128,7 +128,7 @@ def query_requested(
 ) -> QueryRequested:
     """Return the event for a user's query, or raise :class:`~rumor.errors.QueryInvalid`."""
     if isinstance(names, str):
-        raise QueryInvalid(f"names={names!r} must be a list of names; nothing was sent")
+        raise QueryInvalid(f"names={names!r} must be a list of names")
     event = QueryRequested(
         tag=tag,
         name=name,
@@ -145,11 +145,9 @@ def query_requested(
         event.tags,
     )
     if timeout is not None and not 0 < timeout <= TIMEOUT_MAX:
-        raise QueryInvalid(
-            f"timeout={timeout} is not within 0 to {TIMEOUT_MAX} s; nothing was sent"
-        )
+        raise QueryInvalid(f"timeout={timeout} is not within 0 to {TIMEOUT_MAX} s")
     try:
         gossip_item(encoded_fields(whole))
     except ProtocolError as error:
-        raise QueryInvalid(f"{error}; the query was not sent") from error
+        raise QueryInvalid(str(error)) from error
     return event

@@ -139,5 +139,5 @@ def open_snapshot(
         state.incarnation += file.existed
         file.rewrite()
     except OSError as error:
-        raise ConfigError(f"{path}: {error}; nothing was started, name a file to write") from error
+        raise ConfigError(f"{path}: {error}; name a file to write") from error
     return file

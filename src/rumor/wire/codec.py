@@ -219,8 +219,7 @@ def encode_meta(meta: Mapping[str, str]) -> bytes:
     data = cbor2.dumps(dict(sorted(meta.items()))) if meta else b""
     if len(data) > META_BYTES_MAX:
         raise MetaTooLarge(
-            f"the metadata takes {len(data)} bytes, the limit is {META_BYTES_MAX}; "
-            "nothing was changed, shorten it",
+            f"the metadata takes {len(data)} bytes, the limit is {META_BYTES_MAX}: shorten it",
         )
     return data
 

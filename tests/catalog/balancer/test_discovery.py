@@ -54,7 +54,7 @@ def test_an_error_tells_an_outage_from_a_service_without_instances(unused_addres
     """Only the registry can say that there is none."""
     with Balancers(unused_address, config=BalancerConfig(wait=0)) as balancers:
         wait_until(lambda: "cannot be read" in balancers["web"].outage)
-        with pytest.raises(NoInstance, match="nothing was sent: the registry cannot be read"):
+        with pytest.raises(NoInstance, match="no usable instance: the registry cannot be read"):
             port_of(balancers["web"])
 
 

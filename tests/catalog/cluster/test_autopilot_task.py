@@ -170,7 +170,7 @@ async def test_a_failed_server_is_made_to_leave(agents, eventually):
     """Its vote and node are removed although only two remain; live servers are refused."""
     servers = await agents.start_three(autopilot=RULES)
     client = await agents.start("c1", join=[servers["s1"].address])
-    with pytest.raises(ValueError, match="c1 does not know a failed member 's3'; nothing changed"):
+    with pytest.raises(ValueError, match="c1 does not know a failed member 's3'"):
         await client.ask(ForceLeave("s3"))
     await agents.crash("s3")
 

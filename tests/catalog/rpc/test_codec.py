@@ -338,7 +338,7 @@ def test_too_big_to_send_is_refused() -> None:
     """A command over the limit is not made: nothing was sent, and the error says so."""
     big = Batch([PutKey(str(n), bytes(500_000)) for n in range(3)])
 
-    with pytest.raises(ProtocolError, match="nothing was sent"):
+    with pytest.raises(ProtocolError, match="the limit is"):
         encode(big)
 
 

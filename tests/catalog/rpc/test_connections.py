@@ -252,7 +252,7 @@ async def test_clusters_do_not_mix(address):
 async def test_a_request_that_is_too_big_is_not_sent(handler, address):
     """The caller's mistake does not cost the connection."""
     async with open_connections(cluster="c", name="b") as connections:
-        with pytest.raises(ProtocolError, match="nothing was sent"):
+        with pytest.raises(ProtocolError, match="the limit is"):
             await connections.call(address, Keys("x" * (2 << 20)), timeout=10)
     assert [] == handler.asked
 

@@ -71,7 +71,7 @@ def test_any_server_of_a_data_centre_can_answer_these(request_):
 )
 def test_requests_about_one_agent_are_not_forwarded(request_):
     """A server cannot join another data centre's Raft cluster either."""
-    with pytest.raises(ValueError, match="nothing was done: ask an agent there"):
+    with pytest.raises(ValueError, match="data centre: ask an agent there"):
         check_forwardable(request_)
 
 

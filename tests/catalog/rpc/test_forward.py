@@ -142,7 +142,9 @@ async def test_a_leader_that_takes_no_requests_is_named_with_the_reason(autojump
     """Raft may hear a leader whose handshake for requests fails; no election will help then."""
     route = local(Script(quorum.NotLeader("a")), Script(Unreachable("its release is refused")))
 
-    with pytest.raises(NoLeader, match="a leads, but its release is refused; nothing was written"):
+    with pytest.raises(
+        NoLeader, match=r"a leads, but its release is refused\. Nothing was written"
+    ):
         await route.ask(WRITE)
 
 
@@ -215,7 +217,7 @@ async def test_an_error_without_a_leader_says_why_there_is_none(autojump_clock):
     outage = "no leader for 9 s; voters: a, b; a does not respond"
     route = local(Script(quorum.NotLeader(None)), outage=outage)
 
-    with pytest.raises(NoLeader, match="voters: a, b; a does not respond; nothing was written"):
+    with pytest.raises(NoLeader, match=r"voters: a, b; a does not respond\. Nothing was written"):
         await route.ask(WRITE)
 
 

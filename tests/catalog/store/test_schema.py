@@ -197,7 +197,7 @@ def test_a_result_of_the_wrong_class_undoes_the_command(caplog):
     (applied,) = write(store, Count())
 
     assert (Refusal.FAILED, ()) == (applied.refusal, store[SHARDS].all())
-    assert "raised Unencodable; nothing changed" in applied.detail
+    assert "raised Unencodable: the log" in applied.detail
     assert "`Count.result`" in caplog.text
     with pytest.raises(TypeError, match=r"`Total\.result`"):
         store.find(Total())

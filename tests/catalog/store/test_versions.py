@@ -222,7 +222,7 @@ async def test_an_old_leader_refuses_a_new_command_as_a_new_leader_does(
     """So the caller's error does not depend on who leads during an upgrade."""
     async with open_cluster(FIRST) as cluster:
         node = cluster.nodes.get(sender) or await cluster.leader()
-        with pytest.raises(Refused, match="'reset'; nothing was written") as refused:
+        with pytest.raises(Refused, match="'reset'; it works once") as refused:
             await node.do(command)
 
         assert Refusal.TOO_NEW == refused.value.applied.refusal
@@ -237,7 +237,7 @@ async def test_an_old_leader_refuses_a_new_command_as_a_new_leader_does(
 def test_a_server_stops_at_an_entry_that_it_does_not_know(entry):
     """If it skipped the entry, it would differ from the other servers for good."""
     store = ReplicatedStore([FIRST])
-    with pytest.raises(MachineTooOld, match=r"log entry 2 .* nothing was skipped"):
+    with pytest.raises(MachineTooOld, match=r"log entry 2 .* its data is intact"):
         write(store, Add(1), entry, Add(1))
 
     assert (1, 1) == (store.applied, store.find(Value())[0])

@@ -100,7 +100,7 @@ async def test_a_link_that_is_cut_is_tried_for_a_while(autojump_clock):
     """The retries continue while gossip lists the remote servers as alive."""
     script = Script(answers=dict.fromkeys(["near.b", "far.b"], Unreachable("no answer")))
     begun = trio.current_time()
-    with pytest.raises(NoPath, match="'b' was reached: the link may be cut; nothing was written"):
+    with pytest.raises(NoPath, match=r"'b' was reached: the link may be cut.*Nothing was written"):
         await wan_route(script).ask(WRITE)
 
     assert 7.0 <= trio.current_time() - begun < 8.0

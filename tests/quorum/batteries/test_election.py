@@ -333,7 +333,7 @@ def test_a_thread_may_not_close_what_waits_for_it():
     opening = leading(lock, job)
     with closing(server):
         opening.open()
-        assert all("nothing was closed" in errors.get(timeout=60) for _ in range(2))
+        assert all("from another thread" in errors.get(timeout=60) for _ in range(2))
         assert not lock.read(Lock.is_free)
         opening.close()
         assert lock.read(Lock.is_free)

@@ -235,7 +235,7 @@ def test_two_releases_take_the_same_items():
 async def test_a_queue_refuses_an_item_that_it_could_not_return(autojump_clock):
     """A cluster may allow larger commands than results."""
     async with alone(Queue[bytes](), config=Config(command_bytes_max=16 << 20)) as queue:
-        with pytest.raises(ValueError, match="nothing was changed"):
+        with pytest.raises(ValueError, match="more than 8 MiB"):
             await queue.do(Queue.put, MEGABYTE * 8)
         assert await queue.do(Queue.put, MEGABYTE * 7) == 1
         assert await queue.do(Queue.take) == [MEGABYTE * 7]

@@ -44,7 +44,7 @@ async def test_callers_that_wait_for_the_session_learn_why_it_failed(autojump_cl
     async def write(delay):
         await trio.sleep(delay)
         began = trio.current_time()
-        with pytest.raises(Unavailable, match=r"nothing was written.*no answer from bob"):
+        with pytest.raises(Unavailable, match=r"no answer from bob.*Nothing was written"):
             await session.propose(b"")
         waited.append(trio.current_time() - began)
 

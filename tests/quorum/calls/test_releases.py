@@ -497,7 +497,7 @@ async def test_a_new_client_works_with_old_and_new_servers(nursery):
     async with connect([old.address]) as client:
         assert NewJob("first") == await client.do(New.add, NewJob("first"))
         assert NewJob("first") == await client.read(New.last)
-        with pytest.raises(TypeError, match=r"`job.priority` = 5.*nothing was written"):
+        with pytest.raises(TypeError, match=r"`job.priority` = 5"):
             await client.do(New.add, NewJob("a", priority=5))
         with pytest.raises(TypeError, match="Old has no method 'count'"):
             await client.read(New.count)
@@ -505,7 +505,7 @@ async def test_a_new_client_works_with_old_and_new_servers(nursery):
     await ann.server.add_member("bob", new.address)
     async with connect([old.address]) as client:
         assert 1 == await client.read(New.count)
-        with pytest.raises(ValueError, match=r"`job.priority` = 5.*nothing was written"):
+        with pytest.raises(ValueError, match=r"`job.priority` = 5"):
             await client.do(New.add, NewJob("a", priority=5))
         with pytest.raises(TypeError, match="is a migration"):
             await client.read(New.count_jobs)
@@ -523,7 +523,7 @@ async def test_an_old_client_works_after_the_upgrade(nursery):
 
 @pytest.mark.parametrize(
     "refusal",
-    [TypeError("nothing was written"), ChangeRefused("nothing was changed"), NotLeader(None)],
+    [TypeError("a wrong type"), ChangeRefused("a conflict"), NotLeader(None)],
 )
 async def test_no_error_denies_an_attempt_that_is_in_doubt(autojump_clock, refusal):
     """Later attempts are refused for good, or until the timeout."""
@@ -532,9 +532,9 @@ async def test_no_error_denies_an_attempt_that_is_in_doubt(autojump_clock, refus
     async def attempt():
         raise errors.pop() if errors else refusal
 
-    with pytest.raises(Indeterminate, match="it may have happened") as raised:
+    with pytest.raises(Indeterminate, match="may have happened") as raised:
         await retry(attempt, random=Random(1), timeout=5)
-    assert "nothing was" not in str(raised.value)
+    assert "Nothing was" not in str(raised.value)
 
 
 async def test_an_idle_cluster_records_its_schema(nursery, autojump_clock):
@@ -543,7 +543,7 @@ async def test_an_idle_cluster_records_its_schema(nursery, autojump_clock):
     await (await cluster.start(Old, *NAMES)).server.wait_leader()
     await trio.sleep(2)
     ann = await cluster.start(New, "ann")
-    with pytest.raises(ValueError, match="nothing was written"):
+    with pytest.raises(ValueError, match="is new in this release"):
         await ann.do(New.add, NewJob("first", priority=1))
 
 

@@ -66,9 +66,9 @@ async def test_a_final_error_tells_whether_an_attempt_is_in_doubt(autojump_clock
 @pytest.mark.parametrize(
     ("error", "writes", "never_happened", "text"),
     [
-        (NotLeader(None), True, True, "nothing was written"),
-        (Indeterminate("unknown"), True, False, "it may have happened"),
-        (Indeterminate("unknown"), False, True, "nothing was written"),
+        (NotLeader(None), True, True, "Nothing was written"),
+        (Indeterminate("unknown"), True, False, "may have happened"),
+        (Indeterminate("unknown"), False, True, "Nothing was written"),
     ],
 )
 async def test_there_is_an_end_to_retries(autojump_clock, error, writes, never_happened, text):
@@ -76,7 +76,7 @@ async def test_there_is_an_end_to_retries(autojump_clock, error, writes, never_h
     began = trio.current_time()
     with pytest.raises(Unavailable if never_happened else Indeterminate, match=text) as caught:
         await retry(attempts(error), random=Random(1), timeout=5.0, writes=writes)
-    assert str(error) in str(caught.value)
+    assert error.reason in str(caught.value)
     assert 4.0 <= trio.current_time() - began <= 5.0
 
 

@@ -407,7 +407,7 @@ async def test_a_command_tried_after_the_end_of_the_session_never_happened(autoj
     async with open_at(cluster, ttl=2.0) as session:
         await expire(cluster, session)
         for _ in range(2):
-            with pytest.raises(SessionExpired, match="it never happened, and will not") as caught:
+            with pytest.raises(SessionExpired, match="Nothing was written") as caught:
                 await session.propose(b"a")
             assert caught.value.never_happened
         assert session.expired
@@ -518,7 +518,7 @@ async def test_a_session_opens_without_a_leader(autojump_clock, cluster):
 
     async with open_session(cluster.propose, timeout=10.0) as session:
         assert session.id == 0
-        with pytest.raises(Unavailable, match="nothing was written"):
+        with pytest.raises(Unavailable, match="Nothing was written"):
             await session.propose(b"x")
         cluster.out_of_reach = False
         await session.propose(b"x")

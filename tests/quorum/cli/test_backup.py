@@ -103,7 +103,7 @@ async def test_a_backup_does_not_replace_a_pipe(tmp_path):
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     async with serve(MemoryStorage(members=ALONE), 0) as app:
-        with pytest.raises(OSError, match="nothing was written"):
+        with pytest.raises(OSError, match="ordinary file"):
             await app.server.backup(pipe)
 
     assert pipe.is_fifo()
@@ -345,7 +345,7 @@ async def test_the_commands_save_and_restore_a_state_of_several_parts(tmp_path, 
         assert 0 == await run(["save", f"127.0.0.1:{port}", str(file)])
     restore = ["restore", str(file), str(data), "--name", "n1", "--cluster", "test"]
     assert [0, 1] == [await run(restore), await run(restore)]
-    assert "has data, which was not touched" in capsys.readouterr().err
+    assert "already has data" in capsys.readouterr().err
 
     for _ in range(2):  # the second start finds the recovery complete
         storage = quorum.JournalStorage(data, node="n1", cluster="test", members=ALONE)

@@ -42,7 +42,7 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
         assert before == segment.read_bytes()
         assert main(["replace", str(tmp_path / "ann"), "--yes"]) == 0
         await cluster.start("dan")
-        with pytest.raises(ValueError, match="nothing was changed"):
+        with pytest.raises(ValueError, match="the members are"):
             await leader.replace_member("dan", "ann")
         await leader.replace_member("ann", "dan", "nowhere:1")
         wanted = Members(voters=("bob", "cem", "dan"), addresses=(("dan", "nowhere:1"),))

@@ -26,7 +26,7 @@ def test_a_table_that_ends_early_is_refused():
     """Truncation at any byte is detected."""
     data = pack(IMAGE)
     for cut in range(len(data)):
-        with pytest.raises(ValueError, match="nothing was restored"):
+        with pytest.raises(ValueError, match="snapshot"):
             unpack(data[:cut])
 
 

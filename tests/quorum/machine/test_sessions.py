@@ -157,7 +157,7 @@ def test_numbers_beyond_the_window_are_refused(feed, sessions):
     assert (1, "d") == feed(command_request(1, 4, 1, b"d"))
     refused = feed(command_request(1, 5, 1, b"e"))
     assert isinstance(refused, Failed)
-    assert "command 5 is outside the window of 4 from 1; nothing was applied" in refused.reason
+    assert "command 5 is outside the window of 4 from 1: wait" in refused.reason
     assert (2, "e") == feed(command_request(1, 5, 2, b"e"))
     assert ["d", "e"] == lines(sessions)
 
@@ -257,10 +257,7 @@ def test_a_result_that_cannot_be_cached_is_replaced():
         request = command_request(1, number, 1, name.encode())
         first, second = feed(request), feed(request)
         assert isinstance(first, WithoutResult)
-        assert (
-            f"the command was applied, but its result cannot be kept for a repetition: {reason}"
-            == first.reason
-        )
+        assert f"the result cannot be kept for a repetition: {reason}" == first.reason
         assert first == second
     assert {1, 2} == feed(b"odd")
     request = command_request(1, 3, 1, b"plain")
@@ -304,7 +301,7 @@ def test_an_unsound_envelope_is_refused_and_does_nothing(feed, sessions, envelop
     before = snapshot_bytes(sessions)
     answer = feed(envelope)
     assert isinstance(answer, Failed)
-    assert "invalid, nothing was applied" in answer.reason
+    assert "this envelope is invalid" in answer.reason
     assert before == snapshot_bytes(sessions)
 
 
@@ -329,7 +326,7 @@ def test_a_snapshot_under_other_limits_is_refused(feed, sessions):
     """Replicas with other limits would remember other things; nothing is changed."""
     feed(open_request(), b"a")
     other = Sessions(Diary(), sessions_max=3, window_max=5, ttl_ms=10 * SECOND)
-    with pytest.raises(ValueError, match="nothing was restored: every replica needs the limits"):
+    with pytest.raises(ValueError, match="every replica needs the limits"):
         other.restore(snapshot_bytes(sessions))
     assert [] == lines(other)
     with pytest.raises(ValueError, match="of a machine without sessions"):

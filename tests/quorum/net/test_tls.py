@@ -281,9 +281,9 @@ def test_files_that_do_not_fit_are_refused_at_once(issuer, tmp_path):
         serialization.BestAvailableEncryption(b"secret"),
     )
     for key in (bob.key, tmp_path / "missing", ann.authority, issuer.write(encrypted)):
-        with pytest.raises(ConfigError, match="nothing was started"):
+        with pytest.raises(ConfigError, match="TLS cannot be used"):
             Tls(ann.certificate, key, ann.authority)
-    with pytest.raises(ConfigError, match="nothing was started"):
+    with pytest.raises(ConfigError, match="TLS cannot be used"):
         Tls(ann.certificate, ann.key, ann.key)
 
 

@@ -300,7 +300,7 @@ def test_arbitrary_handshakes_raise_protocol_error_only(data: bytes, like: bool)
 @pytest.mark.parametrize("name", ["", "x" * (NAME_BYTES_MAX + 1)])
 def test_a_name_has_bounds(name: str) -> None:
     """A name that the other side would refuse is not sent."""
-    with pytest.raises(ProtocolError, match="nothing was sent"):
+    with pytest.raises(ProtocolError, match="a name must have"):
         encode_hello(Hello("blue", name))
 
 

@@ -255,7 +255,7 @@ def secretive():
 )
 def test_a_value_that_would_arrive_changed_is_refused(kind, value):
     """Nothing is written."""
-    with pytest.raises(TypeError, match="nothing was written"):
+    with pytest.raises(TypeError, match=r"annotation|serialized"):
         call(Replicated(keeper(kind)()), value)
 
 
@@ -293,7 +293,7 @@ def returning(kind, value):
 )
 def test_a_result_that_would_arrive_changed_is_an_error(kind, value):
     """The error says that the command was applied."""
-    with pytest.raises(AppliedWithoutResult, match=r"was applied.*annotation"):
+    with pytest.raises(AppliedWithoutResult, match=r"annotation.*was applied"):
         returning(kind, value)
 
 

@@ -112,7 +112,7 @@ def test_a_method_that_raises_is_a_failed_command():
         (lambda: encode(Basket.keep, (1, 2)), r"would arrive as \[1, 2\] instead of \(1, 2\)"),
         (lambda: encode(Basket.keep, object()), "`thing` cannot be serialized"),
         (lambda: encode(Basket.keep, "\ud800"), "`thing` cannot be serialized, UnicodeEncodeError"),
-        (lambda: encode(Basket.__repr__), "is not a command, nothing was written: mark it"),
+        (lambda: encode(Basket.__repr__), "is not a command: mark it"),
     ],
 )
 def test_an_argument_that_does_not_round_trip_is_refused(make, words):
@@ -144,7 +144,7 @@ def test_an_unserializable_result_says_that_the_command_was_applied():
     """Every replica returns the same placeholder."""
     (result,) = Replicated(Basket()).apply(log(encode(Basket.expose)))
     assert isinstance(result, WithoutResult)
-    assert "Basket.expose was applied, but its result" in result.reason
+    assert "the result of Basket.expose" in result.reason
 
 
 async def fetch(self: object) -> None:

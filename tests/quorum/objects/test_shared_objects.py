@@ -150,7 +150,7 @@ def test_an_object_that_contains_itself_is_refused_with_both_places():
     tree[5] = [tree]
     with pytest.raises(ValueError, match=r"`anything\[5\]\[0\]` is the same object as `anything`"):
         restored(Jobs(anything=tree))
-    with pytest.raises(TypeError, match=r"is the same object as .*nothing was written"):
+    with pytest.raises(TypeError, match=r"is the same object as"):
         encode(Jobs.take, anything=tree)
 
 
@@ -203,7 +203,7 @@ def test_an_attribute_that_is_no_field_must_come_back():
 )
 def test_an_argument_that_would_arrive_as_an_equal_but_other_value_is_rejected(name, value):
     """Its class, its keys and its time zone can all change what the command does."""
-    with pytest.raises(TypeError, match=f"`{name}.*nothing was written"):
+    with pytest.raises(TypeError, match=f"`{name}"):
         encode(Jobs.take, **{name: value})
 
 

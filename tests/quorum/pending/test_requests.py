@@ -278,7 +278,7 @@ async def test_answers_after_closing_are_ignored(pending):
 
 def test_members_that_would_fit_into_no_message_are_refused(pending):
     """No follower would take their entry, and the leader would lose the lead."""
-    with pytest.raises(ValueError, match="nothing was changed"):
+    with pytest.raises(ValueError, match="the limit is"):
         pending.change(Members(("ann",), addresses=[("ann", "x" * 40_000)]), None)
     assert 0 == len(pending)
 

@@ -107,7 +107,7 @@ async def test_a_client_without_the_type_arguments_gets_no_other_values(servers)
         assert await jobs.read(Dict.__len__) == 1
         numbers = client.part(lambda app: app.queue)
         for other in (19.99, "5", None):
-            with pytest.raises(TypeError, match="nothing was written"):
+            with pytest.raises(TypeError, match=r"`item`|cannot read the arguments"):
                 await numbers.do(Queue.put, other)
         assert await numbers.do(Queue.take) == []
 
@@ -206,7 +206,7 @@ async def test_a_new_member_needs_an_address_of_its_own(servers):
     await servers.start("a")
     async with quorum.connect(servers.at["a"]) as client:
         for address in (servers.at["a"], "0.0.0.0:7000", "[::]:7000"):
-            with pytest.raises(ValueError, match="nothing was changed"):
+            with pytest.raises(ValueError, match=r"is the address of|cannot dial"):
                 await client.add_member("d", address)
         await client.add_member("d", servers.at["d"])
         await client.replace_member("d", "b", servers.at["d"])
@@ -325,7 +325,7 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
     assert await run("a", "transfer", "b") == 0
     assert await run("c", "replace", "c", "d", servers.at["d"]) == 0
     assert await run("a", "remove", "x") == 1
-    assert "nothing was changed" in capsys.readouterr().err
+    assert "must be one of them" in capsys.readouterr().err
     assert await run("d", "list") == 0
     assert [line[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b", "d"]
     assert await run("a", "add", "e", "127.0.0.1:1") == 0

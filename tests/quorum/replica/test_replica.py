@@ -158,7 +158,7 @@ async def test_a_method_that_raises_raises_here(replicas, autojump_clock):
 @pytest.mark.parametrize("size", [0, 1 << 24])
 async def test_a_command_whose_result_cannot_arrive_was_applied(replicas, autojump_clock, size):
     """The error's type says so, because a retry would apply the command twice."""
-    with pytest.raises(AppliedWithoutResult, match="was applied, but"):
+    with pytest.raises(AppliedWithoutResult, match="was applied"):
         await replicas[1].do(Counter.hoard, size)
     assert 1 == await replicas[0].read(lambda counter: counter.total)
 
@@ -347,9 +347,7 @@ async def test_a_command_of_another_class_is_not_written(nursery, autojump_clock
     """No server could apply it, now or after a restart."""
     cluster = Cluster(nursery, Pair)
     pair, *_ = [await cluster.start(name) for name in NAMES]
-    with pytest.raises(
-        TypeError, match=r"Counter\.add is not a command of Pair, nothing was written"
-    ):
+    with pytest.raises(TypeError, match=r"Counter\.add is not a command of Pair"):
         await pair.do(Counter.add, 1)
     with pytest.raises(AttributeError, match=r"a replica has no 'add': .* `do\(Class.add, ...\)`"):
         pair.add(1)  # type: ignore[attr-defined]
@@ -361,5 +359,5 @@ async def test_a_call_without_a_majority_ends(nursery, autojump_clock):
     cluster = Cluster(nursery)
     replica = await cluster.start("ann")
     for question in (replica.do(Counter.add, 1), replica.read(Counter.above, 1)):
-        with pytest.raises(Unavailable, match=r"no success within 1\d s, nothing was written"):
+        with pytest.raises(Unavailable, match=r"no success within 1\d s.*Nothing was written"):
             await question

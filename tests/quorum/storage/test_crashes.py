@@ -295,7 +295,7 @@ def test_every_flipped_bit_is_noticed(journal: dict[str, bytes]) -> None:
             damaged[bit // 8] ^= 1 << bit % 8
             disk = restored({**journal, name: bytes(damaged)})
             before = contents(disk)
-            with pytest.raises(CorruptJournal, match="Nothing was changed"):
+            with pytest.raises(CorruptJournal, match="The files were not changed"):
                 reopened(disk)
 
             assert before == contents(disk), (name, bit)

@@ -88,7 +88,7 @@ async def test_an_added_server_does_not_bootstrap(tmp_path: Path) -> None:
 
 def test_members_without_the_server_itself_are_a_mistake(tmp_path: Path) -> None:
     """Nothing is begun with them."""
-    with pytest.raises(ConfigError, match="without this server, n1; nothing was changed"):
+    with pytest.raises(ConfigError, match="without this server, n1"):
         founded(tmp_path, Members(("n8", "n9")))
 
 

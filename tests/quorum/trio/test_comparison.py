@@ -208,7 +208,7 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
         assert {"state_differs", "peer_differs"} == warnings(caplog)
         with pytest.raises(StateDiffers):
             await cluster.replicas[victim].read(lambda ledger: ledger.total)
-        with pytest.raises(StateDiffers, match="nothing was written") as refusal:
+        with pytest.raises(StateDiffers, match="Nothing was written") as refusal:
             await cluster.replicas[victim].do(Ledger.add)
         assert b"Unavailable" in pack_error(1, refusal.value), "so a client asks another server"
         await cluster.stop(other)

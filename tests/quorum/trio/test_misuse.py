@@ -126,9 +126,9 @@ def test_a_digest_that_is_set_on_the_object_counts():
 @pytest.mark.parametrize(
     ("node", "name", "cluster", "words"),
     [
-        ("bob", "ann", "shop", "names of different servers, 'ann' and 'bob'; nothing was started"),
-        ("ann", "bob", "shop", "names of different servers, 'ann' and 'bob'; nothing was started"),
-        ("ann", "ann", "ship", "names of different clusters, 'shop' and 'ship'; nothing was st"),
+        ("bob", "ann", "shop", "names of different servers, 'ann' and 'bob'"),
+        ("ann", "bob", "shop", "names of different servers, 'ann' and 'bob'"),
+        ("ann", "ann", "ship", "names of different clusters, 'shop' and 'ship'"),
     ],
 )
 async def test_parts_of_another_server_or_cluster_start_nothing(

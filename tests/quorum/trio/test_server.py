@@ -521,7 +521,7 @@ async def test_members_come_and_go_by_name(autojump_clock, cluster):
     await leader.remove_member(gone)
     assert gone not in leader.statistics().members.everyone
     for refused in (leader.add_member("dan"), leader.remove_member(gone)):
-        with pytest.raises(ValueError, match="nothing was changed: the members are"):
+        with pytest.raises(ValueError, match="the members are"):
             await refused
 
 
@@ -857,7 +857,7 @@ async def test_members_are_changed_through_any_server(autojump_clock, cluster):
     await first.add_member("dan")
     while "dan" not in first.statistics().members.voters:  # noqa: ASYNC110
         await trio.sleep(0.1)
-    with pytest.raises(ValueError, match="nothing was changed: the address of eva: 'nowhere'"):
+    with pytest.raises(ValueError, match="the address of eva: 'nowhere'"):
         await first.add_member("eva", "nowhere")
 
     await second.remove_member(second.id)

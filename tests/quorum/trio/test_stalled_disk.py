@@ -72,7 +72,7 @@ async def test_a_stalled_server_refuses_requests_until_its_disk_answers(autojump
 
         assert "the disk has stalled" in check(server.statistics()).why
         for request in (partial(server.propose, b""), server.read_barrier, server.take_snapshot):
-            with trio.fail_after(1), pytest.raises(quorum.DiskStalled, match="nothing was written"):
+            with trio.fail_after(1), pytest.raises(quorum.DiskStalled, match="Nothing was written"):
                 await request()
         assert 3 == await replicas[2].do(Counter.add, 2)
 

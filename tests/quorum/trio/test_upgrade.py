@@ -133,7 +133,7 @@ async def test_a_server_that_is_too_old_for_its_snapshot_does_not_start(
     name = cluster.followers(leader)[0].id
     await cluster.stop(name)
     links, storage = cluster.network.link(name), cluster.storages[name]
-    with pytest.raises(MachineTooOld, match="nothing was applied with the wrong version"):
+    with pytest.raises(MachineTooOld, match="this server stops"):
         async with open_server(name, release(1)(), storage=storage, links=links):
             pytest.fail("the server was opened")
     cluster.make_machine = release(1)

@@ -309,7 +309,7 @@ async def test_a_failed_member_is_dismissed_by_any_other(
         await eventually(lambda: healths(agents, "x") == {Health.LEFT})
         await agents[2].dismiss("x")
         for name in ("n0", "nobody"):
-            with pytest.raises(NotFailed, match="nothing changed"):
+            with pytest.raises(NotFailed, match="does not know a failed member"):
                 await agents[1].dismiss(name)
 
 

@@ -68,7 +68,7 @@ async def test_an_event_that_cannot_be_sent_is_refused(
         open_agent("a", seeds=[b.address], config=config, open_port=port) as a,
     ):
         for name, payload in (("", b""), ("x" * 65, b""), ("x", b"x" * 513)):
-            with pytest.raises(EventTooLarge, match="was not sent"):
+            with pytest.raises(EventTooLarge, match="bytes"):
                 await a.broadcast(name, payload)
         with pytest.raises(EventTooLarge, match="bytes, not of str"):
             await a.broadcast("x", "text")  # type: ignore[arg-type]

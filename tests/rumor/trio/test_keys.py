@@ -135,11 +135,11 @@ async def test_a_change_that_would_lock_out_a_member_is_refused(autojump_clock: 
     """Using a key that some lack, or removing one in use, changes nothing."""
     rings = [Keyring(OLD), Keyring(OLD, NEW), Keyring(OLD, NEW)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
-        with pytest.raises(KeysIncomplete, match=r"n0 would be cut off.*nothing was changed"):
+        with pytest.raises(KeysIncomplete, match=r"n0 would be cut off.*No key was changed"):
             await agents[1].keys.use(NEW)
         rings[0].install(NEW)
         rings[2].use(NEW)
-        with pytest.raises(KeysIncomplete, match=r"n2 would be cut off.*nothing was changed"):
+        with pytest.raises(KeysIncomplete, match=r"n2 would be cut off.*No key was changed"):
             await agents[1].keys.remove(NEW)
 
         assert [ring.primary for ring in rings] == [OLD, OLD, NEW]
@@ -236,7 +236,7 @@ def test_an_older_operation_that_arrives_late_is_refused() -> None:
     late = parse_answer(keys.execute(order(4, b"u" + OLD)))
 
     assert executed == Held((fingerprint(NEW), fingerprint(OLD)))
-    assert late == Held(executed.fingerprints, "a later order came first; nothing was changed")
+    assert late == Held(executed.fingerprints, "a later order came first")
     assert ring.primary == NEW
 
 
@@ -269,7 +269,7 @@ async def test_a_rotation_waits_for_a_failed_member(autojump_clock: Clock, way: 
     async with cluster(rings, network.open_port) as agents:
         network.cut([agents[2].address])
         await trio.sleep(30)
-        with pytest.raises(KeysIncomplete, match=r"use: .*n2 as failed; nothing was changed"):
+        with pytest.raises(KeysIncomplete, match=r"use: .*n2 as failed.*No key was changed"):
             await agents[0].keys.rotate(NEW)
         with pytest.raises(KeysIncomplete, match=r"remove: .*n2 as failed"):
             await agents[0].keys.remove(NEW)

@@ -114,7 +114,7 @@ async def test_relays_bring_answers_that_get_lost(autojump_clock: Clock) -> None
 
 
 async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> None:
-    """The error says that the query was not sent."""
+    """The error says that the query Nothing was sent."""
     port = MemoryNetwork().open_port
     async with open_agent(
         "a", open_port=port, config=Config(tuning=Tuning(queries_max=1))
@@ -135,7 +135,7 @@ async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> 
                 async with agent.query(name, payload, **options):
                     pass
         async with agent.query("first"):
-            with pytest.raises(Overloaded, match="was not sent"):
+            with pytest.raises(Overloaded, match="Nothing was sent"):
                 async with agent.query("second"):
                     pass
         async with agent.subscribe() as events, agent.query("third") as poll:

@@ -39,6 +39,6 @@ async def test_the_records_of_a_member_have_a_limit() -> None:
         await ann.publish("a", half)
         await ann.publish("a", half + b"!")
         for key, value in (("b", half), ("k" * 513, b"")):
-            with pytest.raises(RecordsTooLarge, match="nothing was published"):
+            with pytest.raises(RecordsTooLarge, match="bytes"):
                 await ann.publish(key, value)
         assert ["a"] == list(ann.records()["ann"])

@@ -97,8 +97,7 @@ async def add_order(caller: Caller) -> None:
         raise
     except (TypeError, ValueError) as error:
         require(uses_new and not is_upgraded, "Releases work together", f"{caller.name}: {error}")
-        if "nothing was written" in str(error):
-            orders.refused.add(number)
+        orders.refused.add(number)
         return
     is_allowed = not uses_new or world.orders_before_upgrade is not None
     require(is_allowed, "Nothing new before the upgrade", f"{arguments} was accepted")

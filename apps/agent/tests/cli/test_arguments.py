@@ -197,7 +197,7 @@ def test_compact_json_is_one_line(capsys: Capture) -> None:
 def test_a_missing_program_fails_before_locking(capsys: Capture) -> None:
     """The status is 127, as in a shell, and the lock is never requested."""
     assert 127 == main(["lock", "key", "no-such-program"])
-    assert "nothing was locked" in capsys.readouterr().err
+    assert "there is no program" in capsys.readouterr().err
 
 
 def test_a_configuration_file_is_checked_without_an_agent(tmp_path: Path, capsys: Capture) -> None:

@@ -266,7 +266,7 @@ async def test_a_backup_replaces_only_its_own_file(agent: Agent, tmp_path: Path)
     link.symlink_to(other)
 
     await agent.backup(tmp_path / "backup.dc1")
-    with pytest.raises(OSError, match="nothing was written"):
+    with pytest.raises(OSError, match="ordinary file"):
         await agent.backup(link)
 
     assert "kept" == link.read_text()

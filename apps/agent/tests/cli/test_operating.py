@@ -150,7 +150,7 @@ async def test_force_leave_accepts_left_members_and_refuses_live_ones(
     ) as other:
         status, out, err = await run("force-leave", "c1")
         assert (1, "") == (status, out)
-        assert "n1 does not know a failed member 'c1'; nothing changed" in err
+        assert "n1 does not know a failed member 'c1'" in err
         await other.leave()
         assert (0, "c1 is marked as left\n", "") == await run("force-leave", "c1")
 

@@ -83,8 +83,8 @@ def _validate(path: Path) -> None:
         from patroni import config, exceptions, validator  # noqa: PLC0415 - these need a driver
     except ImportError as error:
         raise ConfigError(
-            f"Patroni needs a PostgreSQL driver ({error}), so nothing was checked: install "
-            "psycopg2-binary or psycopg[binary]"
+            f"Patroni needs a PostgreSQL driver ({error}): install psycopg2-binary or "
+            f"psycopg[binary]"
         ) from None
 
     def problems(found: dict[str, Any]) -> list[str]:

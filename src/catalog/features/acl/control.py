@@ -169,7 +169,7 @@ class ServerGuard(Guard):
         """Have a request answered by the data centre that has the tokens, which also decides."""
         match request:
             case ChangeAccess(SetToken(Token(local=True))):
-                raise ValueError(f"local tokens exist only in {self._primary}; nothing changed")
+                raise ValueError(f"local tokens exist only in {self._primary}")
             case ResolveToken(valid_in="") | Authorize(valid_in=""):
                 request = evolve_unchecked(request, valid_in=self._server.node.config.datacenter)
         return await self._server.node.relay(evolve_unchecked(request, datacenter=self._primary))

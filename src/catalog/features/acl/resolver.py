@@ -25,6 +25,7 @@ from catalog.features.acl.saved_tokens import SavedTokens
 from catalog.features.acl.tables import ACCESS_TABLES, TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
 from catalog.rpc.needs import Access
+from quorumkit.errors import reason_of
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
@@ -112,7 +113,9 @@ class ReplicaResolver:
             try:
                 await self._server.barrier()
             except quorum.QuorumError as error:
-                raise NoLeader(f"it is not known whether the token exists: {error}") from error
+                raise NoLeader(
+                    f"it is not known whether the token exists: {reason_of(error)}"
+                ) from error
             caller = self._find(secret)
         if caller is None and compare_digest(secret.encode(), self._initial.encode()):
             with trio.move_on_after(REFRESH_SECONDS):

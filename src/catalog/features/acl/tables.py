@@ -245,12 +245,12 @@ def _set_token(db: Store, new: Token, cas: int | None) -> None:
     old = tables.token(new.accessor)
     check_cas(cas, old, "token %r", new.accessor)
     if (tables.by_secret(new.secret) or new).accessor != new.accessor:
-        raise Refuse("the secret is in use; nothing changed: choose another one", Refusal.ID_TAKEN)
+        raise Refuse("the secret is in use: choose another one", Refusal.ID_TAKEN)
     fixed = ("secret", "expires", "local")
     if old is not None and any(getattr(old, one) != getattr(new, one) for one in fixed):
         raise Refuse(
-            f"the secret, expiry and locality of token {new.accessor!r} cannot change; nothing "
-            f"changed: create another token",
+            f"the secret, expiry and locality of token {new.accessor!r} cannot change: create "
+            f"another token",
             Refusal.CONFLICT,
         )
     policies = _linked(tables.policies(), new.policies, "policy")
@@ -281,14 +281,14 @@ def _check_row(rows: tuple[Named, ...], new: Named, cas: int | None) -> None:
     check_cas(cas, next((one for one in rows if one.id == new.id), None), f"{what} %r", new.id)
     if any(one.name == new.name and one.id != new.id for one in rows):
         raise Refuse(
-            f"a {what} with name {new.name!r} already exists; nothing changed: choose another name",
+            f"a {what} with name {new.name!r} already exists: choose another name",
             Refusal.ID_TAKEN,
         )
 
 
 def _unknown(what: str, id: str) -> Refuse:
-    return Refuse(f"{what} {id!r} does not exist; nothing changed", UNKNOWN_ACCESS)
+    return Refuse(f"{what} {id!r} does not exist", UNKNOWN_ACCESS)
 
 
 def _built_in(what: str) -> Refuse:
-    return Refuse(f"{what} cannot be changed or deleted; nothing changed", IS_BUILT_IN)
+    return Refuse(f"{what} cannot be changed or deleted", IS_BUILT_IN)

@@ -30,14 +30,14 @@ def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
     except (TypeError, ValueError, AttributeError):
         valid = False
     if not valid:
-        raise ValueError(f"{attribute.name} must be a UUID, not {value!r:.80}; nothing was changed")
+        raise ValueError(f"{attribute.name} must be a UUID, not {value!r:.80}")
 
 
 def _check_policy_name(_self: object, _attribute: Attribute[Any], value: str) -> None:
     if not isinstance(value, str) or not NAME.fullmatch(value):
         raise ValueError(
             f"a policy or role has a name of 1 to 128 letters, digits, '-' and '_', not "
-            f"{value!r:.200}; nothing was changed"
+            f"{value!r:.200}"
         )
 
 

@@ -60,8 +60,8 @@ class RecordPublisher:
         self._view.check_allowed(service.name)
         if len(service.id.encode()) > ID_BYTES_MAX:
             raise ValueError(
-                f"the ID of service {service.name!r} is too large for gossip; nothing changed: "
-                f"use at most {ID_BYTES_MAX} bytes"
+                f"the ID of service {service.name!r} is too large for gossip: use at most "
+                f"{ID_BYTES_MAX} bytes"
             )
         return evolve_unchecked(service, replication=GOSSIP)
 
@@ -108,9 +108,9 @@ class RecordPublisher:
         if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
             raise ProtocolError(
                 f"service {key!r} is too large for gossip: this agent's services would take "
-                f"{total} bytes, and the limit is {self._bytes_max}; nothing changed: shorten or "
-                f"deregister some, or raise the limit with gossip_services(bytes_max=...) or, in "
-                f"the agent's file, with gossip_services_bytes_max"
+                f"{total} bytes, and the limit is {self._bytes_max}; shorten or deregister some, "
+                f"or raise the limit with gossip_services(bytes_max=...) or, in the agent's file, "
+                f"with gossip_services_bytes_max"
             )
 
     def _size(self, key: str) -> int:

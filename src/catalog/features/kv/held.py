@@ -54,4 +54,4 @@ class SessionFacade(LeaseFacade[C, LiveSession]):
 
 def ended(error: Ended) -> CatalogError:
     """Return the error for a call that was running, or came, when the connection ended."""
-    return Indeterminate(str(error)) if error.in_doubt else NoServers(str(error))
+    return Indeterminate(error.reason) if error.in_doubt else NoServers(error.reason)

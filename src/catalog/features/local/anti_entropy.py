@@ -271,7 +271,7 @@ class AntiEntropy:
     async def report_ttl(self, request: Report) -> None:
         """Take a report to one TTL check; raise `NotRegistered` if it does not exist."""
         if not isinstance(self.local.run(request.check_id).check, TtlCheck):
-            raise NotRegistered(f"check {request.check_id!r} is not a TTL check; nothing changed")
+            raise NotRegistered(f"check {request.check_id!r} is not a TTL check")
         self._tokens.note(self.local.owner(request.check_id), request)
         self.report(request.check_id, request.status, request.output)
 
@@ -281,8 +281,7 @@ class AntiEntropy:
         checks = self.local.ttl_checks(request.service_id)
         if not checks:
             raise NotRegistered(
-                f"service {request.service_id!r} has no TTL check that could take a heartbeat; "
-                f"nothing changed"
+                f"service {request.service_id!r} has no TTL check that could take a heartbeat"
             )
         self._tokens.note(request.service_id, request)
         known = self.local.registrations[request.service_id]
@@ -443,8 +442,11 @@ class AntiEntropy:
         except BaseException as error:
             self._wakeup.set()  # `run` writes it later
             if isinstance(error, NoLeader | NoServers):
-                why = str(error).removesuffix("; nothing was written")
-                error.args = (f"{why}; the agent keeps the change, and publishes it when it can",)
+                kind = NoLeader if isinstance(error, NoLeader) else NoServers
+                raise kind(
+                    f"{error.reason}; the agent keeps the change, and writes it to the catalog "
+                    f"when it can"
+                ) from error
             raise
         if key in self._errors:
             self._wakeup.set()  # the caller may undo its change, which `run` then writes

@@ -64,7 +64,7 @@ class GroupCommit:
             await self._write()
             self._succeeded = self._started
         except Unavailable as error:
-            self._outage = self._started, copy(error)  # callers may add to the text of their error
+            self._outage = self._started, error
             raise
         finally:
             now = trio.current_time()

@@ -167,8 +167,8 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
         return None
     path = config.data_dir / REGISTRATIONS
     remedy = (
-        "another version may have written it, and nothing was registered: restore the file, or "
-        "delete it and register this node's services again"
+        "another version may have written it: restore the file, or delete it and register this "
+        "node's services again"
     )
 
     def parse(data: bytes) -> SavedRegistrations:

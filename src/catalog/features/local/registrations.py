@@ -157,9 +157,7 @@ class LocalState:
         """Return a check; raise `NotRegistered` if there is none with this ID."""
         run = self.registrations[self.owner(check_id)].runs.get(check_id)
         if run is None:
-            raise NotRegistered(
-                f"no check {check_id!r} is registered with this agent; nothing changed"
-            )
+            raise NotRegistered(f"no check {check_id!r} is registered with this agent")
         return run
 
     def owner(self, check_id: str) -> str:
@@ -223,10 +221,7 @@ class LocalState:
 
         """
         if service.id == SERVERS and self.node.role is Role.SERVER:
-            raise ValueError(
-                f"the leader registers {SERVERS!r} for each server; nothing changed: choose "
-                f"another ID"
-            )
+            raise ValueError(f"the leader registers {SERVERS!r} for each server: choose another ID")
         service = self.as_registered(service)
         checks = service.named_checks()
         for check_id in checks:
@@ -300,7 +295,7 @@ class LocalState:
 
         """
         if not check.id:
-            raise ValueError("a check that is registered separately needs an ID; nothing changed")
+            raise ValueError("a check that is registered separately needs an ID")
         found = self._registered(service_id) if service_id else self.registrations[NODE]
         self._refuse_taken(check.id, service_id)
         self._undefine(found, check.id)
@@ -510,21 +505,16 @@ class LocalState:
         owner = self._owners.get(check_id, key)
         if owner != key:
             whose = f"service {owner!r}" if owner else "the node"
-            raise ValueError(
-                f"check {check_id!r} belongs to {whose}; nothing changed: choose another check ID"
-            )
+            raise ValueError(f"check {check_id!r} belongs to {whose}: choose another check ID")
         reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_VACATED)
         if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
-            raise ValueError(
-                f"the ID {check_id!r} is reserved; nothing changed: choose another check ID"
-            )
+            raise ValueError(f"the ID {check_id!r} is reserved: choose another check ID")
 
     def _registered(self, service_id: str) -> Registration:
         found = self.registrations.get(service_id)
         if found is None or found.service is None:
             raise NotRegistered(
-                f"no service {service_id!r} is registered with this agent; nothing changed: "
-                f"register it first"
+                f"no service {service_id!r} is registered with this agent: register it first"
             )
         return found
 

@@ -113,8 +113,8 @@ def _check_not_reserved(known: NodeView, node: Node) -> None:
     """Refuse another ID for the node of a living agent."""
     if _is_alive(known) and known.node.id.lower() not in ("", node.id.lower()):
         raise Refuse(
-            f"Node name {node.name} is reserved by node {known.node.id}, whose agent is alive; "
-            f"nothing changed: choose another name, or leave out the ID",
+            f"Node name {node.name} is reserved by node {known.node.id}, whose agent is alive: "
+            f"choose another name, or leave out the ID",
             Refusal.ID_TAKEN,
         )
 
@@ -415,8 +415,8 @@ def require_node(db: Store, name: str) -> NodeRecord:
     """Return the record of a node; raise `Refuse` if it is unknown."""
     if (record := db[SERVICE_TABLE].find(name)) is None:
         raise Refuse(
-            f"node {name!r} is not in the catalog; nothing changed: register the node first, or "
-            f"wait until the leader has learned of it by gossip",
+            f"node {name!r} is not in the catalog: register the node first, or wait until the "
+            f"leader has learned of it by gossip",
             UNKNOWN_NODE,
         )
     return record
@@ -424,21 +424,21 @@ def require_node(db: Store, name: str) -> NodeRecord:
 
 def unknown_service(service_id: str, node: str) -> Refuse:
     """Return the refusal of a command for an unknown service."""
-    text = f"node {node!r} has no service {service_id!r}; nothing changed: register it first"
+    text = f"node {node!r} has no service {service_id!r}: register it first"
     return Refuse(text, UNKNOWN_SERVICE)
 
 
 def unknown_check(check_id: str, node: str) -> Refuse:
     """Return the refusal of a command for an unknown check."""
     return Refuse(
-        f"neither node {node!r} nor a service on it has a check {check_id!r}; nothing changed: "
-        f"register it first, alone or with its service",
+        f"neither node {node!r} nor a service on it has a check {check_id!r}: register it first, "
+        f"alone or with its service",
         UNKNOWN_CHECK,
     )
 
 
 def _nothing_to_compare(what: str) -> Refuse:
-    return Refuse(f"{what} does not exist, so it has no index; nothing changed", Refusal.CONFLICT)
+    return Refuse(f"{what} does not exist, so it has no index", Refusal.CONFLICT)
 
 
 def _require_free(record: NodeRecord, check_id: str, owner: str) -> None:
@@ -447,8 +447,8 @@ def _require_free(record: NodeRecord, check_id: str, owner: str) -> None:
     if other != owner:
         whose = f"service {other!r}" if other else "the node itself"
         raise Refuse(
-            f"check {check_id!r} on node {record.view.node.name!r} belongs to {whose}; nothing was "
-            f"registered: choose another check id",
+            f"check {check_id!r} on node {record.view.node.name!r} belongs to {whose}: choose "
+            f"another check id",
             CHECK_TAKEN,
         )
 

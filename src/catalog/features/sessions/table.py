@@ -85,8 +85,7 @@ def require_session(db: Store, session_id: str) -> None:
     """Raise `Refuse` if a session does not exist."""
     if db[SESSION_TABLE].get(session_id) is None:
         raise Refuse(
-            f"invalid session {session_id!r}: it does not exist, or has ended; nothing changed: "
-            f"create another one",
+            f"invalid session {session_id!r}: it does not exist, or has ended; create another one",
             UNKNOWN_SESSION,
         )
 
@@ -118,8 +117,7 @@ class CreateSession(Command[None]):
                 )
         if db[SESSION_TABLE].get(session.id) is not None:
             raise Refuse(
-                f"session {session.id!r} already exists; nothing changed: choose another ID at "
-                f"random",
+                f"session {session.id!r} already exists: choose another ID at random",
                 Refusal.ID_TAKEN,
             )
         db[SESSION_TABLE].put(evolve_unchecked(session, node=record.view.node.name))

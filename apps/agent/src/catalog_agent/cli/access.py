@@ -332,8 +332,8 @@ def _check_keeps_rights(grants: Grants, old: Token | AccessRole, new: Token | Ac
     """Refuse a change that looks like a new description, but would take all rights."""
     if grants.description and _granted(old, {}) and not _granted(new, {}):
         raise Failure(
-            "--description alone would take all rights away; nothing was changed: repeat the "
-            "flags that grant them, or remove them without --description",
+            "--description alone would take all rights away: repeat the flags that grant them, or "
+            "remove them without --description",
             USAGE,
         )
 

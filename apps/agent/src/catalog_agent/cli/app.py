@@ -14,7 +14,7 @@ from cyclopts import App, CycloptsError, Group, Parameter
 from catalog.errors import CatalogError, NoLeader
 from catalog_agent.cli.lock import with_delimiter
 from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
-from quorumkit.errors import first_error
+from quorumkit.errors import first_error, reason_of
 
 COMMANDS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "Run agents": {
@@ -136,6 +136,6 @@ def _call(command: Callable[..., Any], bound: inspect.BoundArguments) -> int:
         text = sentence(error)
         can_be_stale = "stale" in bound.signature.parameters and "stale" not in bound.arguments
         if isinstance(error, NoLeader) and can_be_stale:
-            text = f"{text.removesuffix('; nothing was written')}; --stale needs no leader"
+            text = f"{reason_of(error)}; --stale needs no leader"
         raise Failure(text) from None
     return DONE if status is None else status

@@ -26,7 +26,7 @@ def create_authority(directory: Path, days: int) -> None:
     """Write `ca.pem` and `ca.key`."""
     path = directory / "ca.pem"
     if path.exists():
-        raise ValueError(f"{path} exists and was not changed; use another --directory")
+        raise ValueError(f"{path} exists: use another --directory")
     directory.mkdir(parents=True, exist_ok=True)
     key = _key(directory / "ca.key")
     # The names of two authorities differ, so that tls_ca can contain both during a change.

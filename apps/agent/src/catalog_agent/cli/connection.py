@@ -82,7 +82,7 @@ class Local:
         if one_agent and len(address_list(found.agent)) > 1:
             raise Failure(
                 f"this command concerns one agent, but there are several addresses "
-                f"({found.agent}); nothing was changed: choose one with --agent",
+                f"({found.agent}): choose one with --agent",
                 USAGE,
             )
         async with AsyncExitStack() as stack:

@@ -21,6 +21,7 @@ from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json
 from catalog_agent.cli.parameters import Index, Input, Name, Stale, at_most_one, consistency
 from catalog_agent.exit_status import USAGE, Failure
+from quorumkit.errors import reason_of
 
 IMPORT_KEYS_MAX = 64
 """Keys that are imported in one transaction."""
@@ -170,8 +171,8 @@ async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
                 await client.transact(some)
             except catalog.CatalogError as error:
                 raise Failure(
-                    f"{written} of {len(entries)} keys were written, then: {error}; it does no "
-                    f"harm to import them all again"
+                    f"{written} of {len(entries)} keys were written, then: {reason_of(error)}; it "
+                    f"does no harm to import them all again"
                 ) from None
             written += len(some)
     via.show({"written": written}, f"{written} keys written")
@@ -221,7 +222,7 @@ def _entries(file: str) -> list[PutKey]:
         ]
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise Failure(
-            f"{file} is not what `catalog kv export` prints ({error!r:.100}); nothing was written",
+            f"{file} is not what `catalog kv export` prints ({error!r:.100})",
             USAGE,
         ) from None
 

@@ -93,7 +93,7 @@ async def lock(
             place = client.semaphore(key, slots, content, ttl=ttl)
         status = await _until_signal(partial(_hold, place, program, timeout, pass_stdin=pass_stdin))
     if status is None:
-        raise Failure(f"{key!r} was not free within {timeout:g} s; nothing was run", TAKEN)
+        raise Failure(f"{key!r} was not free within {timeout:g} s", TAKEN)
     return status
 
 
@@ -113,7 +113,7 @@ def _check(program: Sequence[str]) -> None:
     if program[0].startswith("-"):
         raise Failure(f"{program[0]} is not a program; write flags before KEY", USAGE)
     if shutil.which(program[0]) is None:
-        raise Failure(f"there is no program {program[0]!r}; nothing was locked", NO_PROGRAM)
+        raise Failure(f"there is no program {program[0]!r}", NO_PROGRAM)
 
 
 async def _until_signal(work: Callable[[], Awaitable[int | None]]) -> int | None:

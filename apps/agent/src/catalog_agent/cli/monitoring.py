@@ -23,6 +23,7 @@ from catalog_agent.exit_status import Failure
 from catalog_agent.features.history.requests import History, InstancesAt, Overview
 from catalog_agent.features.history.values import HistoryKind
 from catalog_agent.monitoring import load_overview, parse_time, to_json
+from quorumkit.errors import reason_of
 
 PAUSE_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 2.0
@@ -111,7 +112,7 @@ async def _follow(client: catalog.Catalog, overview: dict[str, Any]) -> None:
                 overview = await _load_next(client, overview)
             notice = ""
         except (catalog.CatalogError, trio.TooSlowError) as error:
-            notice = f"OUTDATED: {str(error) or 'no agent answers'}"
+            notice = f"OUTDATED: {reason_of(error) or 'no agent answers'}"
 
 
 async def _load_next(client: catalog.Catalog, overview: dict[str, Any]) -> dict[str, Any]:

@@ -111,7 +111,7 @@ async def restore_snapshot(file: Path, /, *, yes: bool = False, via: Anywhere = 
         say(f"This replaces the whole registry, on all servers, by {file}.")
         say("Continue? [y/N]")
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise Failure("nothing was changed")
+            raise Failure("the restore was cancelled")
     async with via.connect() as client:
         index = await restore(client, await trio.Path(file).read_bytes())
     via.show({"index": index}, f"{file} is restored at index {index}")

@@ -132,7 +132,7 @@ async def maint(
     """
     at_most_one(enable=enable, disable=disable)
     if reason and not enable and not disable:
-        raise Failure("--reason needs --enable; nothing was changed", USAGE)
+        raise Failure("--reason needs --enable", USAGE)
     async with via.connect(filtered=True, one_agent=True) as client:
         if not enable and not disable:
             await _list_maintenance(client, service, via)

@@ -12,6 +12,7 @@ import catalog
 from catalog.errors import CatalogError, NotRegistered
 from catalog.features.acl.control import AccessControl
 from catalog_agent.cli.config_file import RELOADED, Settings
+from quorumkit.errors import reason_of
 
 log = logging.getLogger("catalog")
 
@@ -49,7 +50,7 @@ class Configured:
         try:
             await self._catalog(service.id).register(service, keep=False)
         except CatalogError as error:
-            line = f"service {service.id} is not registered yet: {error}"
+            line = f"service {service.id} is not registered yet: {reason_of(error)}"
             if line != self._pending.get(service.id):
                 waits = isinstance(error, catalog.Unavailable | catalog.Indeterminate)
                 log.log(logging.INFO if waits else logging.WARNING, "%s", line)
@@ -64,7 +65,7 @@ class Configured:
             with suppress(NotRegistered):  # a user has deregistered it
                 await self._catalog(service_id).deregister(service_id)
         except CatalogError as error:
-            return f"service {service_id} is not deregistered yet: {error}"
+            return f"service {service_id} is not deregistered yet: {reason_of(error)}"
         return f"service {service_id} is deregistered"
 
     async def apply(self, new: Settings) -> tuple[str, ...]:

@@ -101,7 +101,7 @@ class Supervisor:
             return cls(Path(tempfile.mkdtemp(prefix="catalog-demo-")), keep=False)
         keep.mkdir(parents=True, exist_ok=True)
         if any(keep.iterdir()):
-            raise ValueError(f"the directory {keep} is not empty; it was not touched: name another")
+            raise ValueError(f"the directory {keep} is not empty: name another")
         return cls(keep.resolve(), keep=True)
 
     def start(self, name: str, module: str, *arguments: str, piped: bool = False) -> Child:

@@ -155,7 +155,7 @@ async def register_check(call: HttpRequest) -> Response:
     fields = await read_fields(call)
     name = fields.text("Name")
     if not name:
-        raise HttpError(400, "Missing check name: nothing was registered")
+        raise HttpError(400, "Missing check name")
     new = check_of(fields)
     if not new.id:
         new = evolve(new, id=name)

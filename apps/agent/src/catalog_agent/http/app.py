@@ -330,7 +330,7 @@ def _redirect(path: bytes, scope: Scope) -> Response:
     """
     target = quote(path, safe="/%:@!$&'()*+,;=")
     if scope["method"] == "DELETE":
-        text = f"The path is not in its plain form, {target}; nothing was deleted: correct it"
+        text = f"The path is not in its plain form, {target}: correct it"
         return error_response(HttpError(400, text))
     location = b"?".join(filter(None, (target.encode(), scope["query_string"])))
     status = 301 if scope["method"] in ("GET", "HEAD") else 308

@@ -75,9 +75,7 @@ class Fields:
         for key, value in self._original.items():
             name = _plain(key)
             if value and (name not in names or (name in DEFAULT_ONLY and value != "default")):
-                raise HttpError(
-                    400, f"{self.path(key[:100])} is not supported here; nothing was changed"
-                )
+                raise HttpError(400, f"{self.path(key[:100])} is not supported here")
 
     def is_set(self, name: str) -> bool:
         """Return whether a field has a value that is not empty, zero or false."""

@@ -47,7 +47,7 @@ async def register(call: HttpRequest) -> Response:
     fields.only(field_names.REGISTRATION)
     name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
     if not name or not (fields.text("Address") or skip):
-        raise HttpError(400, "Must provide node and address: nothing was registered")
+        raise HttpError(400, "Must provide node and address")
     new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
     steps: list[Command[Any]] = [RegisterNode(new, update=not skip, keep_identity=True)]
     if "Service" in fields:
@@ -67,7 +67,7 @@ async def deregister(call: HttpRequest) -> Response:
     fields.only(field_names.DEREGISTRATION)
     name = fields.text("Node")
     if not name:
-        raise HttpError(400, "Must provide node: nothing was removed")
+        raise HttpError(400, "Must provide node")
     service_id, check_id = fields.text("ServiceID"), fields.text("CheckID")
     command: Command[Any] = DeregisterNode(name)
     if service_id:

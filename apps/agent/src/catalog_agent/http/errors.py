@@ -22,6 +22,7 @@ from catalog.errors import (
 )
 from catalog.extend import Refusal
 from catalog.store.command import Refused
+from quorumkit.errors import reason_of
 
 NO_LEADER: Final = "No cluster leader"
 """Consul's clients look for these words, and for the next ones."""
@@ -46,26 +47,26 @@ def http_error_of(error: CatalogError | ValueError | TypeError) -> HttpError:
     """Return the error response for an error of the registry."""
     match error:
         case PermissionDenied():
-            return HttpError(403, str(error))
+            return HttpError(403, reason_of(error))
         case AccessDisabled():
-            return HttpError(401, str(error))
+            return HttpError(401, reason_of(error))
         case Refused() if error.applied.refusal == Refusal.DENIED:
-            return HttpError(403, str(error))
+            return HttpError(403, reason_of(error))
         case ServersNeeded():
-            return HttpError(501, str(error))
+            return HttpError(501, reason_of(error))
         case NoLeader():
             return HttpError(500, NO_LEADER)
         case NoServers():
             return HttpError(500, "No known Consul servers")
         case NoPath():
-            return HttpError(500, NO_PATH, reason=str(error))
+            return HttpError(500, NO_PATH, reason=reason_of(error))
         case Overloaded():
-            return HttpError(503, f"rate limit exceeded, try again later: {error}")
+            return HttpError(503, f"rate limit exceeded, try again later: {reason_of(error)}")
         case Indeterminate():
-            return HttpError(500, f"outcome unknown: {error}")
+            return HttpError(500, f"outcome unknown: {reason_of(error)}")
         case NotRegistered():
-            return HttpError(404, str(error))
+            return HttpError(404, reason_of(error))
         case CatalogError():
-            return HttpError(500, str(error))
+            return HttpError(500, reason_of(error))
         case _:
-            return HttpError(400, str(error))
+            return HttpError(400, reason_of(error))

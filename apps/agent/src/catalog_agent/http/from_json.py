@@ -93,10 +93,10 @@ def service_of(fields: Fields) -> Service:
     """
     name = fields.text("Name") or fields.text("Service")
     if not name:
-        raise HttpError(400, "Missing service name: nothing was registered")
+        raise HttpError(400, "Missing service name")
     fields.only(field_names.SERVICE)
     if "SidecarService" in fields.object("Connect"):  # an empty one asks for the defaults
-        raise HttpError(400, "Connect.SidecarService is not supported here; nothing was changed")
+        raise HttpError(400, "Connect.SidecarService is not supported here")
     return Service(
         name,
         fields.text("ID") or name,
@@ -124,14 +124,12 @@ def _port(fields: Fields) -> int:
         return port
     names = [one.text("Name") for one in ports]
     if not all(name.strip() for name in names) or len(set(names)) < len(names):
-        raise HttpError(400, "Ports: each port needs a Name of its own; nothing was registered")
+        raise HttpError(400, "Ports: each port needs a Name of its own")
     default = [one.number("Port") for one in ports if one.flag("Default")]
     if len(default) != 1 or not all(one.number("Port") > 0 for one in ports):
-        raise HttpError(
-            400, "Ports: each needs a Port above 0, and one is the Default; nothing was registered"
-        )
+        raise HttpError(400, "Ports: each needs a Port above 0, and one is the Default")
     if port not in (0, *default):
-        raise HttpError(400, "Port must be the default one of Ports; nothing was registered")
+        raise HttpError(400, "Port must be the default one of Ports")
     return default[0]
 
 
@@ -241,9 +239,7 @@ def status_of(text: str) -> Status:
     try:
         return Status(text) if text else Status.CRITICAL
     except ValueError:
-        raise HttpError(
-            400, f"Unknown status {text!r}: passing, warning or critical; nothing was changed"
-        ) from None
+        raise HttpError(400, f"Unknown status {text!r}: passing, warning or critical") from None
 
 
 # Checks that something outside runs, such as consul-esm.

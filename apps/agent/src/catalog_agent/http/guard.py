@@ -85,15 +85,15 @@ class Guard:
         if not self._is_own(host) and self._checks_host(scope):
             raise HttpError(
                 403,
-                f"Host {host[:255]!r} is not a name of this agent; nothing was done: use the "
-                f"agent's IP address, or add the name to allowed_hosts in [http_settings]",
+                f"Host {host[:255]!r} is not a name of this agent: use the agent's IP address, or "
+                f"add the name to allowed_hosts in [http_settings]",
             )
         origin = headers.get(b"origin", b"").decode("latin-1").lower()
         if origin and origin not in self._origins and origin.partition("://")[2] != host:
             raise HttpError(
                 403,
-                f"Origin {origin[:255]!r} may not use this agent; nothing was done: if you trust "
-                f"that site, add it to allowed_origins in [http_settings]",
+                f"Origin {origin[:255]!r} may not use this agent: if you trust that site, add it "
+                f"to allowed_origins in [http_settings]",
             )
         # Browsers send no `Origin` for images and scripts. Links to the agent's page are allowed.
         foreign = headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")

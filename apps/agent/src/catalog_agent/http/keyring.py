@@ -59,7 +59,7 @@ async def _change(call: HttpRequest, action: KeyAction) -> Response:
     try:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:
-        raise HttpError(400, f"Key is not valid base64: {error}; nothing was changed") from None
+        raise HttpError(400, f"Key is not valid base64: {error}") from None
     await _ask(call, ChangeKeyring(action, key, wan=call.flag("wan"), force=call.flag("force")))
     return Response()
 

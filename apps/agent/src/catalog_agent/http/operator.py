@@ -138,10 +138,10 @@ async def set_rules(call: HttpRequest) -> Response:
     fields = await read_fields(call)
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
         if fields.text(name):
-            raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
+            raise HttpError(400, f"{name} is a Consul Enterprise feature")
     contact, trailing = fields.duration("LastContactThreshold"), fields.number("MaxTrailingLogs", 0)
     if trailing < 0:
-        raise HttpError(400, "MaxTrailingLogs must not be negative; nothing was changed")
+        raise HttpError(400, "MaxTrailingLogs must not be negative")
     usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).config
     if (contact or CONTACT_SECONDS, trailing or TRAILING_LOGS) != (CONTACT_SECONDS, TRAILING_LOGS):
         log.warning(

@@ -134,9 +134,9 @@ class Parser:
 
 
 def _invalid(why: str) -> HttpError:
-    return HttpError(400, f"Invalid HTTP request: {why}; nothing was done")
+    return HttpError(400, f"Invalid HTTP request: {why}")
 
 
 def _too_large() -> HttpError:
-    text = f"The URL and the headers are larger than {HEADER_BYTES_MAX} bytes; nothing was done"
+    text = f"The URL and the headers are larger than {HEADER_BYTES_MAX} bytes"
     return HttpError(431, text)

@@ -31,8 +31,8 @@ class RateExceeded(HttpError):
     def __init__(self, status: int, setting: str, rate: float, delay: float) -> None:
         super().__init__(
             status,
-            f"rate limit exceeded, try again later: {setting} in [http_settings] allows "
-            f"{rate:g} requests per second; nothing was done",
+            f"rate limit exceeded, try again later: {setting} in [http_settings] allows {rate:g} "
+            f"requests per second",
         )
         self.retry_after = ceil(delay)
         """Seconds until the limit allows another request."""

@@ -41,5 +41,5 @@ async def put(call: HttpRequest) -> Response:
     try:
         await restore(call.catalog, body)
     except ProtocolError as error:
-        raise HttpError(400, f"{error}; nothing was restored") from None
+        raise HttpError(400, str(error)) from None
     return Response()

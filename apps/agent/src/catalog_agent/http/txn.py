@@ -98,8 +98,8 @@ def _check_size(operations: tuple[Fields, ...]) -> None:
     if size > VALUE_BYTES_MAX:
         raise HttpError(
             413,
-            f"Value exceeds the limit: the values ({size} bytes together) are too large, "
-            f"max size: {VALUE_BYTES_MAX} bytes; nothing was written",
+            f"Value exceeds the limit: the values ({size} bytes together) are too large, max size: "
+            f"{VALUE_BYTES_MAX} bytes",
         )
 
 

@@ -18,5 +18,5 @@ async def test_an_agent_that_has_left_fires_no_event() -> None:
     async with rumor.open_agent("a", open_port=MemoryNetwork().open_port) as gossip:
         await gossip.leave()
 
-        with pytest.raises(Unavailable, match="nothing was done"):
+        with pytest.raises(Unavailable, match="Nothing was written"):
             await UserEvents(gossip, dict, uuid4).fire(FireEvent("deploy"))

@@ -72,7 +72,7 @@ class UserEvents(Part):
         except rumor.EventTooLarge as error:
             raise ValueError(f"the event is too large: {error}") from error
         except rumor.Overloaded as error:
-            raise Overloaded(str(error)) from error
+            raise Overloaded(error.reason) from error
         except rumor.AgentClosed as error:
             raise Unavailable(str(error)) from error
         return event

@@ -138,8 +138,7 @@ class SetQuery(Command[None]):
         for other in db[QUERY_TABLE].where("name", query.name.lower()):
             if other.id != query.id:
                 raise Refuse(
-                    f"the name {query.name!r} belongs to query {other.id!r}; nothing changed: "
-                    f"choose another name",
+                    f"the name {query.name!r} belongs to query {other.id!r}: choose another name",
                     Refusal.ID_TAKEN,
                 )
         db[QUERY_TABLE].put(query)
