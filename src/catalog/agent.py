@@ -63,6 +63,10 @@ class Agent(ScopedCatalog):
 
     raft = server
 
+    async def is_ready(self) -> bool:
+        """See `RunningNode.is_ready`."""
+        return await self.node.is_ready()
+
     async def wait_leader(self) -> str:
         """See `RunningNode.wait_leader`."""
         return await self.node.wait_leader()

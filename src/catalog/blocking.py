@@ -19,17 +19,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
+
+import trio
 
 import quorum.blocking
 from catalog import agent, api, standard
 from catalog.features.kv import locks
 from catalog.features.kv.held import HeldFacade, SessionFacade, ended
+from catalog.features.services import subscription as services
 from catalog.features.services.values import Change, View
-from catalog.node import client, remote, replicated
+from catalog.node import client, remote, replicated, running, server
 from catalog.node import open as opening
-from catalog.node import running as node
+from catalog.node.leader_work import adapted_feature
 from catalog.rpc.request import Request
 from catalog.store.changes import RowChange
 from catalog.store.command import Command
@@ -37,7 +41,7 @@ from catalog.store.content import BaseTable
 from catalog.store.query import Query
 from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
-from quorumkit.bridge.callers import Facade, immediate, no_facade
+from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
     ThreadIterator,
@@ -45,8 +49,10 @@ from quorumkit.bridge.from_threads import (
     context,
     fail_after,
     opener,
+    opener_with_functions,
     within,
 )
+from quorumkit.bridge.user_functions import Adapt
 
 __all__ = [
     "Agent",
@@ -55,6 +61,7 @@ __all__ = [
     "LiveSession",
     "Registry",
     "RunningNode",
+    "RunningServer",
     "Subscription",
     "connect",
     "connect_node",
@@ -86,6 +93,7 @@ class LiveSession(SessionFacade[ThreadCallers]):
     """A session that is renewed; see `catalog.LiveSession`."""
 
     lock = context(locks.LiveSession.lock, Held)
+    slot = context(locks.LiveSession.slot, Held)
 
 
 class Subscription(ThreadIterator[V | C], Generic[V, C]):
@@ -109,6 +117,23 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
     def connected(self) -> bool:
         """True if the last request was answered."""
         return self._subscription.connected
+
+    @property
+    def known(self) -> bool:
+        """True once the first state has been received."""
+        return self._subscription.known
+
+    @property
+    def index(self) -> int:
+        """The log index up to which `view` has all changes; 0 before the first answer."""
+        return self._subscription.index
+
+    def lookup(
+        self: Subscription[View, Change], *, healthy: bool = True, tag: str | None = None
+    ) -> View:
+        """See `catalog.Subscription.lookup`; only the subscription to a service has it."""
+        service = cast("services.Subscription", self._subscription)
+        return self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
 
 _subscribe: Callable[..., AbstractContextManager[Subscription[Any, Any]]] = context(
@@ -169,21 +194,119 @@ class Registry(Facade[ThreadCallers, R]):
     info = blocking(client.Registry.info, writes=False)
 
 
-class RunningNode(Registry[node.RunningNode]):
-    """A node in this process; see `catalog.RunningNode`. Made by `open_node`."""
+class Event(Facade[ThreadCallers, trio.Event]):
+    """An event of a node, such as `RunningNode.left`."""
+
+    def is_set(self) -> bool:
+        """Return whether it has happened."""
+        return self.inner.is_set()
+
+    wait = blocking(trio.Event.wait, writes=False)
+
+
+class RunningServer(Facade[ThreadCallers, server.RunningServer]):
+    """A node's server, as `Feature.on_leader` gets it; see `catalog.RunningServer`."""
+
+    @property
+    def node(self) -> Registry[Any]:
+        """The node of this server, through which requests reach the whole cluster."""
+        return Registry(self.callers, self.inner.node)
+
+    @property
+    def raft(self) -> quorum.blocking.Server:
+        """The Raft server."""
+        return quorum.blocking.Server(self.callers, self.inner.raft)
+
+    @property
+    def knows_all_members(self) -> bool:
+        """See `catalog.RunningServer.knows_all_members`."""
+        return self.inner.knows_all_members
+
+    def do(self, command: Command[T]) -> T:
+        """See `catalog.RunningServer.do`."""
+        return self.callers.run(lambda: self.inner.do(command))
+
+    def read(self, query: Query[T]) -> T:
+        """See `catalog.RunningServer.read`."""
+        return self.callers.run(lambda: self.inner.read(query), writes=False)
+
+    propose = blocking(server.RunningServer.propose)
+    members = blocking(server.RunningServer.members, writes=False)
+    barrier = blocking(server.RunningServer.barrier, writes=False)
+    wait_leader = blocking(server.RunningServer.wait_leader, writes=False)
+    check_leader = blocking(as_async(server.RunningServer.check_leader), writes=False)
+    outage = blocking(as_async(server.RunningServer.outage), writes=False)
+
+
+class _Member:
+    """What `RunningNode` and `Agent` have in common."""
+
+    callers: ThreadCallers
+    inner: Any
 
     @property
     def name(self) -> str:
         """See `catalog.RunningNode.name`."""
-        return self.inner.name
+        return self._node.name
 
     @property
     def address(self) -> str:
         """See `catalog.RunningNode.address`."""
-        return self.inner.address
+        return self._node.address
 
-    wait_leader = blocking(node.RunningNode.wait_leader, writes=False)
-    leave = blocking(node.RunningNode.leave)
+    @property
+    def address_wan(self) -> str | None:
+        """See `catalog.RunningNode.address_wan`."""
+        return self._node.address_wan
+
+    @property
+    def left(self) -> Event:
+        """Set once the node has left the cluster; the program should then close it."""
+        return Event(self.callers, self._node.left)
+
+    @property
+    def raft(self) -> quorum.blocking.Server | None:
+        """See `catalog.RunningNode.raft`."""
+        raft = self._node.raft
+        return None if raft is None else quorum.blocking.Server(self.callers, raft)
+
+    @property
+    def _node(self) -> running.RunningNode | agent.Agent:
+        return self.inner  # type: ignore[no-any-return]
+
+    def is_ready(self) -> bool:
+        """See `catalog.RunningNode.is_ready`."""
+        return self.callers.run(self._node.is_ready, writes=False)
+
+    def wait_leader(self) -> str:
+        """See `catalog.RunningNode.wait_leader`."""
+        return self.callers.run(self._node.wait_leader, writes=False)
+
+    def hand_over(self) -> None:
+        """See `catalog.RunningNode.hand_over`."""
+        self.callers.run(self._node.hand_over)
+
+    def leave(self) -> None:
+        """See `catalog.RunningNode.leave`."""
+        self.callers.run(self._node.leave)
+
+    def renew_certificates(self) -> datetime | None:
+        """See `catalog.RunningNode.renew_certificates`."""
+        return self.callers.wait(immediate(self._node.renew_certificates))
+
+
+class RunningNode(_Member, Registry[running.RunningNode]):
+    """A node in this process; see `catalog.RunningNode`. Made by `open_node`."""
+
+    inner: running.RunningNode
+
+    @property
+    def server(self) -> RunningServer | None:
+        """See `catalog.RunningNode.server`."""
+        inner = self.inner.server
+        return None if inner is None else RunningServer(self.callers, inner)
+
+    statistics = blocking(as_async(running.RunningNode.statistics), writes=False)
 
 
 class Catalog(Registry[api.Catalog]):
@@ -242,32 +365,30 @@ class Catalog(Registry[api.Catalog]):
     subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
 
 
-class Agent(Catalog):
+class Agent(_Member, Catalog):
     """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
 
     inner: agent.Agent
 
     @property
-    def name(self) -> str:
-        """See `catalog.Agent.name`."""
-        return self.inner.name
+    def server(self) -> quorum.blocking.Server | None:
+        """See `catalog.Agent.server`."""
+        return self.raft
 
-    @property
-    def address(self) -> str:
-        """See `catalog.Agent.address`."""
-        return self.inner.address
+    def statistics(self) -> agent.AgentStatistics:
+        """See `catalog.Agent.statistics`."""
+        return self.callers.wait(immediate(self.inner.statistics))
 
-    def wait_leader(self) -> str:
-        """See `catalog.Agent.wait_leader`."""
-        return self.callers.run(self.inner.wait_leader, writes=False)
 
-    def leave(self) -> None:
-        """See `catalog.Agent.leave`."""
-        self.callers.run(self.inner.leave)
+def _adapted(argument: Any, adapt: Adapt) -> Any:
+    """Prepare an argument of `open_node`, so that the leader's work gets our `RunningServer`."""
+    return adapted_feature(
+        argument, adapt, lambda portal, inner: RunningServer(ThreadCallers(portal, ended), inner)
+    )
 
 
 connect_node = opener(remote.connect_node, Registry, ended)
-open_node = opener(opening.open_node, RunningNode, ended)
+open_node = opener_with_functions(opening.open_node, RunningNode, ended, _adapted)
 connect = opener(api.connect, Catalog, ended)
-open_catalog = opener(standard.open_catalog, Agent, ended)
+open_catalog = opener_with_functions(standard.open_catalog, Agent, ended, _adapted)
 open_replica = opener(replicated.open_replica, quorum.blocking.Replica, make_error)

@@ -9,14 +9,22 @@ One thread of the process runs trio for all of its agents. See `docs/guides/even
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias
 
 import rumor
 from quorumkit.bridge.callers import Facade, as_async, immediate
-from quorumkit.bridge.from_asyncio import AsyncioCallers, AsyncioIterator, awaited, context, opener
+from quorumkit.bridge.from_asyncio import (
+    AsyncioCallers,
+    AsyncioIterator,
+    awaited,
+    context,
+    opener_with_functions,
+)
+from quorumkit.bridge.user_functions import UserLoop, adapted
 from rumor.core.messages import Address, Name, UserEvent
 from rumor.properties import AgentProperties, QuestionProperties, make_error
+from rumor.seeds import Seed
 from rumor.trio.view import Member, MembershipEvent
 
 __all__ = ["Agent", "ClusterKeys", "Event", "Poll", "Question", "Subscription", "open_agent"]
@@ -85,7 +93,14 @@ class Agent(AgentProperties[AsyncioCallers]):
         """The keys of the whole cluster; see `rumor.Agent.keys`."""
         return ClusterKeys(self.callers, self.inner.keys)
 
-    join = awaited(rumor.Agent.join)
+    async def join(self, seeds: Sequence[Seed]) -> int:
+        """See `rumor.Agent.join`."""
+        seeds = adapted(seeds, UserLoop().adapt)
+        return await self.callers.run(lambda: self.inner.join(seeds))
+
+    living = awaited(as_async(rumor.Agent.living))
+    rejoin = awaited(rumor.Agent.rejoin)
+    set_cluster_id = awaited(as_async(rumor.Agent.set_cluster_id))
     leave = awaited(rumor.Agent.leave)
     dismiss = awaited(rumor.Agent.dismiss)
     set_meta = awaited(rumor.Agent.set_meta)
@@ -100,4 +115,4 @@ class Agent(AgentProperties[AsyncioCallers]):
     subscribe = context(rumor.Agent.subscribe, Subscription)
 
 
-open_agent = opener(rumor.open_agent, Agent, make_error)
+open_agent = opener_with_functions(rumor.open_agent, Agent, make_error)

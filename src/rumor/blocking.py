@@ -10,7 +10,7 @@ runs trio for all of its agents. See `docs/guides/event-loops.md`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeAlias
 
 import rumor
@@ -21,11 +21,13 @@ from quorumkit.bridge.from_threads import (
     blocking,
     context,
     fail_after,
-    opener,
+    opener_with_functions,
     within,
 )
+from quorumkit.bridge.user_functions import adapted, in_thread
 from rumor.core.messages import Address, Name, UserEvent
 from rumor.properties import AgentProperties, QuestionProperties, make_error
+from rumor.seeds import Seed
 from rumor.trio.view import Member, MembershipEvent
 
 __all__ = [
@@ -104,7 +106,14 @@ class Agent(AgentProperties[ThreadCallers]):
         """The keys of the whole cluster; see `rumor.Agent.keys`."""
         return ClusterKeys(self.callers, self.inner.keys)
 
-    join = blocking(rumor.Agent.join)
+    def join(self, seeds: Sequence[Seed]) -> int:
+        """See `rumor.Agent.join`."""
+        seeds = adapted(seeds, in_thread)
+        return self.callers.run(lambda: self.inner.join(seeds))
+
+    living = blocking(as_async(rumor.Agent.living))
+    rejoin = blocking(rumor.Agent.rejoin)
+    set_cluster_id = blocking(as_async(rumor.Agent.set_cluster_id))
     leave = blocking(rumor.Agent.leave)
     dismiss = blocking(rumor.Agent.dismiss)
     set_meta = blocking(rumor.Agent.set_meta)
@@ -119,4 +128,4 @@ class Agent(AgentProperties[ThreadCallers]):
     subscribe = context(rumor.Agent.subscribe, Subscription)
 
 
-open_agent = opener(rumor.open_agent, Agent, make_error)
+open_agent = opener_with_functions(rumor.open_agent, Agent, make_error)

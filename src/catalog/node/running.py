@@ -214,6 +214,14 @@ class RunningNode(BaseNode):
         result: T = unpacked(answer)
         return result
 
+    async def is_ready(self) -> bool:
+        """Return whether this node does its part; answer a readiness probe with this.
+
+        In a rolling restart, stop the next server only when this one is ready.
+        """
+        await trio.lowlevel.checkpoint()
+        return not await self._ready(Ready())
+
     async def wait_leader(self) -> str:
         """Wait until a leader answers; return its name. Use trio's timeouts to limit the wait."""
         while True:

@@ -81,6 +81,7 @@ class RunningServer:
         self.node = node
         self.raft = raft
         self._leader_work = plan.leader_work
+        self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
         self._started = trio.current_time()
         self.db = db
         """The tables of this replica. Only commands may change them."""
@@ -139,7 +140,7 @@ class RunningServer:
     @property
     def knows_all_members(self) -> bool:
         """False in the server's first minute, in which `members` may lack some that are alive."""
-        return trio.current_time() - self._started >= GRACE_SECONDS
+        return self._clock.current_time() - self._started >= GRACE_SECONDS
 
     async def barrier(self) -> None:
         """Wait until `db` has all writes that were acknowledged before this call."""

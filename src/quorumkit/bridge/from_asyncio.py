@@ -24,7 +24,8 @@ from quorumkit.bridge.callers import (
     mark_use,
 )
 from quorumkit.bridge.opening import OPEN
-from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
+from quorumkit.bridge.portal import Portal, Start, start_portal, with_portal
+from quorumkit.bridge.user_functions import Adapt, UserLoop, adapted, call_adapted
 from quorumkit.leased import Leased
 
 A = TypeVar("A")
@@ -317,8 +318,8 @@ async def _open_facade(
     make_error: MakeError,
     itself: list[object],
 ) -> AsyncIterator[F]:
-    with open_portal() as thread:
-        callers = AsyncioCallers(thread, make_error)
+    with start_portal() as started:
+        callers = AsyncioCallers(await asyncio.wrap_future(started), make_error)
         async with callers.enter(with_portal(manager)) as (portal, inner):
             yield facade(AsyncioCallers(portal, make_error, itself), inner)
 
@@ -332,5 +333,28 @@ def opener(
 
     def call(*args: P.args, **kwargs: P.kwargs) -> AsyncOpening[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
+
+    return update_wrapper(call, open)
+
+
+def opener_with_functions(
+    open: Callable[P, AbstractAsyncContextManager[S]],
+    facade: Callable[[AsyncioCallers, S], F],
+    make_error: MakeError,
+    convert: Callable[[Any, Adapt], Any] = adapted,
+) -> Callable[P, AsyncOpening[F]]:
+    """Like `opener`, but the functions among the arguments run in the loop that enters the block.
+
+    `convert` gets each argument, and finds the functions in it.
+    """
+
+    @asynccontextmanager
+    async def enter(args: Any, kwargs: Any, itself: object) -> AsyncIterator[F]:
+        manager = call_adapted(open, args, kwargs, convert, UserLoop().adapt)
+        async with _open_facade(manager, facade, make_error, [itself]) as value:
+            yield value
+
+    def call(*args: P.args, **kwargs: P.kwargs) -> AsyncOpening[F]:
+        return AsyncOpening(partial(enter, args, kwargs))
 
     return update_wrapper(call, open)

@@ -32,6 +32,7 @@ from quorumkit.bridge.callers import (
 )
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Cancellable, Portal, Start, open_portal, with_portal
+from quorumkit.bridge.user_functions import Adapt, adapted, call_adapted, in_thread
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
 from quorumkit.errors import IN_DOUBT, NOT_WRITTEN, with_outcome
 from quorumkit.system import acquire, require_real_threads
@@ -255,5 +256,22 @@ def opener(
 
     def call(*args: P.args, **kwargs: P.kwargs) -> Opening[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
+
+    return update_wrapper(call, open)
+
+
+def opener_with_functions(
+    open: Callable[P, AbstractAsyncContextManager[S]],
+    facade: Callable[[ThreadCallers, S], F],
+    make_error: MakeError,
+    convert: Callable[[Any, Adapt], Any] = adapted,
+) -> Callable[P, Opening[F]]:
+    """Like `opener`, but the functions among the arguments run in threads, so they may block.
+
+    `convert` gets each argument, and finds the functions in it.
+    """
+
+    def call(*args: P.args, **kwargs: P.kwargs) -> Opening[F]:
+        return open_facade(call_adapted(open, args, kwargs, convert, in_thread), facade, make_error)
 
     return update_wrapper(call, open)

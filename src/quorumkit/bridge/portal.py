@@ -206,37 +206,40 @@ class TrioThread:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._portal: Portal | None = None
+        self._started: Future[Portal] | None = None
         self._thread: Thread | None = None
         self._users = 0
         atexit.register(self._exit_blocks)
 
     @contextmanager
-    def open(self) -> Iterator[Portal]:
-        """Keep the thread running for as long as the `with` block."""
+    def open(self) -> Iterator[Future[Portal]]:
+        """Keep the thread running for as long as the `with` block; do not wait for its start."""
         require_real_threads()
+        process = getpid()
         with self._lock:
-            if self._portal is None or self._portal.ended:
-                self._portal, self._users = self._start(), 0
-            portal = self._portal
+            if self._started is None or _has_ended(self._started):
+                self._started, self._users = self._start(), 0
+            started = self._started
             self._users += 1
         try:
-            yield portal
+            yield started
         finally:
-            if not portal.is_inherited:  # another thread may have held the lock at the fork
-                self._release(portal)
+            if process == getpid():  # another thread may have held the lock at the fork
+                self._release(started)
 
-    def _release(self, portal: Portal) -> None:
+    def _release(self, started: Future[Portal]) -> None:
         with self._lock:
-            if portal is self._portal:
+            if started is self._started:
                 self._users -= 1
                 if self._users == 0:
-                    portal.end()
+                    self._started = None
+                    started.add_done_callback(
+                        lambda _: _has_ended(started) or started.result().end()
+                    )
 
-    def _start(self) -> Portal:
-        if getpid() != _FIRST_PROCESS:
-            _discard_lost_threads()
+    def _start(self) -> Future[Portal]:
         started: Future[Portal] = Future()
+        started.set_running_or_notify_cancel()  # now a waiter that gives up cannot cancel it
 
         async def main() -> None:
             async with with_portal(nullcontext()) as (portal, _):
@@ -245,6 +248,8 @@ class TrioThread:
 
         def run() -> None:
             try:
+                if getpid() != _FIRST_PROCESS:
+                    _discard_lost_threads()
                 trio.run(main)
             except BaseException as error:
                 if started.done():
@@ -253,14 +258,20 @@ class TrioThread:
 
         self._thread = Thread(target=run, name="trio", daemon=True)
         self._thread.start()
-        return started.result()
+        return started
 
     def _exit_blocks(self) -> None:
         """Exit the context managers that are still open when the interpreter exits."""
-        portal, thread = self._portal, self._thread
-        if portal is not None and thread is not None and not portal.ended:
+        started, thread = self._started, self._thread
+        if started and thread and started.done() and not _has_ended(started):
+            portal = started.result()
             portal.call_soon(lambda: portal.nursery.start_soon(portal.exit_blocks))
             thread.join(EXIT_SECONDS)
+
+
+def _has_ended(started: Future[Portal]) -> bool:
+    """Return whether the thread has failed to start, or accepts no more calls."""
+    return started.done() and (started.exception() is not None or started.result().ended)
 
 
 def _discard_lost_threads() -> None:
@@ -278,6 +289,16 @@ def _discard_lost_threads() -> None:
 _THREAD: Final = PerProcess(TrioThread)
 
 
-def open_portal() -> AbstractContextManager[Portal]:
-    """Keep the trio thread of this process running for as long as the `with` block."""
+def start_portal() -> AbstractContextManager[Future[Portal]]:
+    """Keep the trio thread of this process running for as long as the `with` block.
+
+    The thread may still be starting. An event loop must not block on that, so it gets a future.
+    """
     return _THREAD.get().open()
+
+
+@contextmanager
+def open_portal() -> Iterator[Portal]:
+    """Do the same as `start_portal`, but block until the thread runs."""
+    with start_portal() as started:
+        yield started.result()

@@ -1,0 +1,118 @@
+"""Calls in the other direction: from the trio thread to a function that the user has passed.
+
+Such a function, for example one that finds seeds, uses the user's own libraries. So it must run
+where the rest of the user's code runs: in the loop of asyncio, or in a thread that may block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial, wraps
+from inspect import isawaitable
+from typing import Any, Final, TypeAlias, TypeVar
+
+import trio
+from outcome import Error, Maybe, Value
+
+from quorumkit.functions import is_async
+
+T = TypeVar("T")
+
+CLEANUP_SECONDS_MAX: Final = 5.0
+"""The time that trio waits for a task of asyncio which it has cancelled."""
+
+Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
+"""Takes a function of the user, and returns an async function with which trio calls it."""
+
+
+class UserLoop:
+    """The loop of asyncio that is running when this object is created."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+
+    def adapt(self, function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
+        """See `Adapt`. Each call is a task of this loop, and is cancelled with the trio task."""
+
+        @wraps(function)
+        async def call(*args: object) -> Any:
+            return await self._run(partial(function, *args))
+
+        return call
+
+    async def _run(self, function: Callable[[], Any]) -> Any:
+        token, done = trio.lowlevel.current_trio_token(), trio.Event()
+        tasks: list[asyncio.Task[Maybe[Any]]] = []
+
+        def report(_task: object) -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(done.set)
+
+        def start() -> None:
+            tasks.append(asyncio.create_task(_outcome_of(function)))
+            tasks[0].add_done_callback(report)
+
+        def cancel() -> None:
+            tasks[0].cancel()
+
+        self._loop.call_soon_threadsafe(start, context=self._context)
+        try:
+            await done.wait()
+        except trio.Cancelled:
+            # Wait for its `finally` blocks, so that the next call does not overlap with this one.
+            with suppress(RuntimeError), trio.move_on_after(CLEANUP_SECONDS_MAX, shield=True):
+                self._loop.call_soon_threadsafe(cancel)  # it raises if the loop is closed
+                await done.wait()
+            raise
+        if tasks[0].cancelled():
+            raise RuntimeError("asyncio has cancelled the task that ran this function")
+        return tasks[0].result().unwrap()
+
+
+async def _outcome_of(function: Callable[[], Any]) -> Maybe[Any]:
+    try:
+        result = function()
+        return Value(await result if isawaitable(result) else result)
+    except Exception as error:  # noqa: BLE001 - the trio task raises it
+        return Error(error)
+
+
+def in_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
+    """See `Adapt`. A thread cannot be cancelled, so trio stops waiting for it instead.
+
+    A program without an event loop has no place for an async function, so trio runs that itself.
+    """
+    if is_async(function):
+        return function
+
+    @wraps(function)
+    async def call(*args: object) -> Any:
+        result = await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
+        return await result if isawaitable(result) else result
+
+    return call
+
+
+def adapted(argument: Any, adapt: Adapt) -> Any:
+    """Return an argument with its functions adapted; it may be a function, or a list with some."""
+    if callable(argument):
+        return adapt(argument)
+    if isinstance(argument, list | tuple | set) and any(map(callable, argument)):
+        return [adapted(one, adapt) for one in argument]
+    return argument
+
+
+def call_adapted(
+    function: Callable[..., T],
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
+    convert: Callable[[Any, Adapt], Any],
+    adapt: Adapt,
+) -> T:
+    """Call a function after `convert`, such as `adapted`, has replaced each of its arguments."""
+    keywords = {name: convert(one, adapt) for name, one in kwargs.items()}
+    return function(*(convert(one, adapt) for one in args), **keywords)

@@ -1,0 +1,165 @@
+"""asyncio and threads are not second-class: they have trio's methods, and run the user's code."""
+
+import asyncio
+import contextvars
+import threading
+import time
+from importlib import import_module
+
+import pytest
+from attrs import frozen
+
+import catalog
+import rumor
+from quorumkit.bridge import portal
+
+FOR_TRIO_ONLY = {
+    # It returns a handle that only the trio thread may use; `propose` is built on it.
+    "quorum.Server": {"submit"},
+    # `open_agent` and the agent itself call these, to drive the objects that users get.
+    "rumor.Agent": {"close", "run", "screen_calls"},
+    "rumor.ClusterKeys": {"execute"},
+    "rumor.Poll": {"close", "put_nowait", "reject"},
+    "rumor.Subscription": {"close", "put_nowait"},
+    # The client calls these, to drive the objects that users get.
+    "catalog.Held": {"has_lapsed", "lose"},
+    "catalog.LiveSession": {"create", "end", "give_back", "has_lapsed", "keep", "lose"}
+    | {"reserve", "wait_news"},
+    "catalog.Subscription": {"run", "without_task"},
+    # These are for the parts of a feature (`catalog.extend`), which are tasks of the node.
+    "catalog.RunningNode": {"ask_as_agent", "enter", "find_part", "is_elsewhere", "part"}
+    | {"relay", "start"},
+    "catalog.RunningServer": {"part", "run", "while_leading"},
+}
+
+
+def methods_of(kind):
+    """Return the names of the public methods and properties of a class."""
+    members = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}
+    return {name for name, one in members.items() if callable(one) or isinstance(one, property)}
+
+
+@pytest.mark.parametrize("flavour", ["aio", "blocking"])
+@pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
+def test_each_facade_has_the_public_methods_of_trio(package, flavour):
+    facades, originals = import_module(f"{package}.{flavour}"), import_module(package)
+    classes = [name for name in facades.__all__ if isinstance(getattr(facades, name), type)]
+    assert classes
+    for name in classes:
+        missing = methods_of(getattr(originals, name)) - methods_of(getattr(facades, name))
+        assert missing == FOR_TRIO_ONLY.get(f"{package}.{name}", set()), name
+
+
+def test_the_loop_runs_while_the_trio_thread_starts(monkeypatch):
+    loop_has_run, run = threading.Event(), portal.trio.run
+
+    def start_late(main):
+        assert loop_has_run.wait(30)
+        run(main)
+
+    async def main():
+        asyncio.get_running_loop().call_soon(loop_has_run.set)
+        async with rumor.aio.open_agent("ada", bind="127.0.0.1:0") as agent:
+            return agent.name
+
+    monkeypatch.setattr(portal, "_THREAD", portal.PerProcess(portal.TrioThread))
+    monkeypatch.setattr(portal.trio, "run", start_late)
+    assert asyncio.run(main()) == "ada"
+
+
+def test_a_seed_function_runs_in_the_loop_and_the_context_of_its_user():
+    variable, seen = contextvars.ContextVar("variable"), []
+
+    async def main():
+        async def find():
+            await asyncio.sleep(0)
+            seen.append((asyncio.get_running_loop() is loop, variable.get()))
+            return [ada.address]
+
+        loop = asyncio.get_running_loop()
+        variable.set("mine")
+        async with (
+            rumor.aio.open_agent("ada", bind="127.0.0.1:0") as ada,
+            rumor.aio.open_agent("bob", bind="127.0.0.1:0", seeds=[find]) as bob,
+        ):
+            assert await bob.join([find]) == 1
+
+    asyncio.run(main())
+    assert set(seen) == {(True, "mine")}
+
+
+def test_a_seed_function_of_a_program_without_a_loop_may_block():
+    def find():
+        return [ada.members["ada"].address]  # in the trio thread this would raise an error
+
+    with (
+        rumor.blocking.open_agent("ada", bind="127.0.0.1:0") as ada,
+        rumor.blocking.open_agent("bob", bind="127.0.0.1:0") as bob,
+    ):
+        assert bob.join([find]) == 1
+
+
+@frozen
+class Echo(catalog.Command[str]):
+    text: str
+
+    def apply(self, db):
+        return self.text
+
+
+def open_server(flavour, work):
+    feature = catalog.Feature("work", commands=[Echo], on_leader=[work])
+    return flavour.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), feature)
+
+
+def test_work_on_the_leader_runs_in_the_loop_of_its_user_and_is_cancelled_there():
+    async def main():
+        results = asyncio.Queue()
+
+        async def work(leader):
+            try:
+                results.put_nowait(await leader.do(Echo("done")))
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0)
+                results.put_nowait("ended")
+
+        async with asyncio.timeout(30), open_server(catalog.aio, work):
+            assert await results.get() == "done"
+        assert results.get_nowait() == "ended"
+
+    asyncio.run(main())
+
+
+def test_a_thread_cannot_go_on_with_the_work_of_a_leader_that_has_ended():
+    leaders, has_begun, may_end = [], threading.Event(), threading.Event()
+
+    def work(leader):
+        leaders.append((leader, leader.do(Echo("done")), leader.knows_all_members))
+        has_begun.set()
+        may_end.wait(30)
+
+    with open_server(catalog.blocking, work):
+        assert has_begun.wait(30)
+    ((leader, result, _),) = leaders
+    assert result == "done"
+    with pytest.raises(catalog.Unavailable):
+        leader.do(Echo("late"))
+    may_end.set()
+
+
+def test_a_node_under_asyncio_can_be_operated():
+    async def main():
+        async with catalog.aio.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as node:
+            deadline = time.monotonic() + 30
+            while not await node.is_ready():
+                assert time.monotonic() < deadline
+                await asyncio.sleep(0.01)
+            assert node.raft.is_leader
+            assert (await node.statistics()).gossip is not None
+            await node.hand_over()
+            assert not node.left.is_set()
+            await node.leave()
+            await node.left.wait()
+
+    asyncio.run(main())
