@@ -11,13 +11,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial, wraps
-from inspect import isawaitable
+from inspect import isawaitable, iscoroutinefunction, unwrap
 from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 from outcome import Error, Maybe, Value
-
-from quorumkit.functions import is_async
 
 T = TypeVar("T")
 
@@ -86,7 +84,7 @@ def in_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
 
     A program without an event loop has no place for an async function, so trio runs that itself.
     """
-    if is_async(function):
+    if iscoroutinefunction(unwrap(function)):
         return function
 
     @wraps(function)
