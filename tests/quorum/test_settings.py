@@ -112,7 +112,7 @@ async def test_a_founder_knows_where_the_others_are(tmp_path):
 @pytest.mark.parametrize(
     ("before", "after", "text"),
     [
-        ('name = "n1"', "", r"name is missing, .* or set QUORUM_NAME"),
+        ('name = "n1"', "", r"name is missing: .* or set QUORUM_NAME"),
         ('name = "n1"', "name = 1", r"shop.toml: name is 1, must be a text"),
         ("cluster", "clutser", r"no setting 'clutser'; there are: name, cluster, directory, mem"),
         ("heartbeat", "hartbeat", r"shop.toml: raft has no setting 'hartbeat'; there are: heart"),

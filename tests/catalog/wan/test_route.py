@@ -79,7 +79,7 @@ async def test_the_nearest_server_is_asked_and_the_next_one_if_it_is_gone(autoju
 async def test_an_unknown_data_centre_is_an_error_at_once(autojump_clock):
     """It names those that are known."""
     begun = trio.current_time()
-    with pytest.raises(NoPath, match="no data centre 'nowhere' is known, only a, b; nothing was"):
+    with pytest.raises(NoPath, match="no data centre 'nowhere' is known, only a, b: correct"):
         await wan_route(Script()).ask(Get("k", datacenter="nowhere"))
 
     assert begun == trio.current_time()

@@ -435,7 +435,7 @@ async def test_a_command_in_doubt_when_the_session_ends_may_have_happened(autoju
             nursery.start_soon(propose)
             await trio.sleep(0.005)
             await expire(cluster, session)
-        assert "it may have been applied earlier, but cannot be applied later" in str(caught[0])
+        assert "may have been applied earlier, but cannot be applied later" in str(caught[0])
         assert not caught[0].never_happened
     assert {"a": 1, "time goes on": 1} == await cluster.counts()
 

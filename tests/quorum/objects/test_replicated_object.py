@@ -389,7 +389,7 @@ def test_a_command_is_found_by_its_class():
     """A base class's command resolves to the override, like any method."""
     machine = Replicated(Savings())
     assert command_of(Savings.pay) is machine.find((), Savings.pay) is machine.find((), Account.pay)
-    with pytest.raises(TypeError, match=r"Stranger\.pay is not a command of Savings, nothing was"):
+    with pytest.raises(TypeError, match=r"Stranger\.pay is not a command of Savings; if a field"):
         machine.find((), Stranger.pay)
 
 

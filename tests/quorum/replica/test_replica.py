@@ -143,7 +143,7 @@ async def test_type_checkers_find_wrong_arguments(replicas: list[Replica[Counter
         await replicas[0].do(Counter.add, "5")  # type: ignore[arg-type]
     with pytest.raises(TypeError):
         await replicas[0].do(Counter.add)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match=r"Counter.above is not a command, .* mark it"):
+    with pytest.raises(TypeError, match=r"Counter.above is not a command: mark it"):
         await replicas[0].do(Counter.above, 5)
     with pytest.raises(TypeError, match=r"Counter.add is a command: use `do`"):
         await replicas[0].read(Counter.add, 5)

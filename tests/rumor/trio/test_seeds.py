@@ -237,7 +237,7 @@ async def test_something_that_is_no_seed_is_refused(
 ) -> None:
     """The error comes before any member is contacted, and the agent continues."""
     async with run("a", "10.0.0.1") as a:
-        with pytest.raises(ConfigError, match="no member was contacted"):
+        with pytest.raises(ConfigError, match="seed "):
             await a.join([seed])
         assert 0 == await a.join([])
 
