@@ -19,7 +19,8 @@ ROOT = Path(__file__).resolve().parent.parent
 SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
 
 OUTCOME = re.compile(
-    r"nothing (changed|(was|has been) (?!tested)\w+)|may have happened|had no effect", re.IGNORECASE
+    r"nothing (changed|(was|has been) (?!tested)\w+)|may have (happened|been done)|had no effect",
+    re.IGNORECASE,
 )
 DRY_RUN = re.compile(r"dry run|--yes")
 """A command that only shows its plan reports that as its result, not as an error."""

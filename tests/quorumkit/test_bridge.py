@@ -255,7 +255,8 @@ def test_a_thread_learns_why_its_calls_end():
     with pytest.raises(OSError, match="full"):
         work()
     why = ". The cause: OSError('the disk is full')"
-    assert [f"{interrupted(writes=True)}{why}", f"{not_started()}{why}"] == told
+    errors = [interrupted(writes=True), not_started()]
+    assert [f"{error.reason}{why}. {error.outcome}" for error in errors] == told
 
 
 def test_a_task_learns_why_its_calls_end():

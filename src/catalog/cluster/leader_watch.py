@@ -66,7 +66,7 @@ class LeaderWatch(Connections):
                 del self._waiting[scope]
         raise ConnectionLost(
             f"the server at {format_address(address)} has lost contact with the others before it "
-            f"answered: what was asked may have been done or not"
+            f"answered"
         )
 
     def in_doubt(self, address: Address) -> bool:

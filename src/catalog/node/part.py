@@ -89,8 +89,8 @@ def guard_of(parts: Iterable[Part], *, required: bool) -> Guard:
     guard = find_part(parts, Guard)
     if guard is None and required:
         raise ConfigError(
-            "access control is enabled, but no feature enforces it, so the node was not started: "
-            "pass catalog.features.acl.ACL to open_node"
+            "access control is enabled, but no feature enforces it: pass catalog.features.acl.ACL "
+            "to open_node"
         )
     return guard or Guard()
 

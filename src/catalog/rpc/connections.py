@@ -216,8 +216,7 @@ class Connection:
             case None:
                 self.retire()  # the agent may hang: the next request tries a new connection
                 raise ConnectionLost(
-                    f"contact with the agent at {self._address} was lost before it answered: "
-                    f"what was asked may have been done or not"
+                    f"contact with the agent at {self._address} was lost before it answered"
                 )
             case _:
                 assert_never(pending.frame)

@@ -321,7 +321,7 @@ def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float =
 def check_lease(lease: float) -> None:
     """Raise `ValueError` unless a lease can be so many seconds long."""
     if not lease > 0:
-        raise ValueError(f"lease is {lease} s, must be above 0; the lock was not acquired")
+        raise ValueError(f"lease is {lease} s, must be above 0")
 
 
 @asynccontextmanager

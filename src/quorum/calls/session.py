@@ -289,7 +289,7 @@ async def open_session(
 
     """
     if ttl is not None and not 0.001 <= ttl < inf:
-        raise ConfigError(f"ttl is {ttl} s, must be at least 0.001; no session was opened")
+        raise ConfigError(f"ttl is {ttl} s, must be at least 0.001")
     random = random or Random()
     ttl_ms = 0 if ttl is None else min(round(ttl * 1000), UINT_MAX)
 

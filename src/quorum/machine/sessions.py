@@ -438,7 +438,7 @@ class Sessions(StateMachine):
 
     def _open(self, index: Index, ttl_ms: int) -> _DirectReply:
         if index in self._sessions:
-            return partial(Failed, "a session with this ID is open; no other was opened")
+            return partial(Failed, "a session with this ID is already open")
         if len(self._sessions) == self._limits.sessions_max:
             self._end(next(iter(self._sessions)))
         ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)

@@ -252,7 +252,8 @@ class CommandMethod:
                 ) from error
             if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
-                    f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation says"
+                    f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation "
+                    f"says, as docs/guides/types.md describes"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
         if shared:

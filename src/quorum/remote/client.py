@@ -320,7 +320,7 @@ class _RemoteSnapshot:
                 f"the backup was interrupted, take it again: {reason_of(error)}"
             ) from error
         if len(part) != min(size, self.size - offset):
-            raise ProtocolError("the server has sent a part of the wrong size; no backup was saved")
+            raise ProtocolError("the server has sent a part of the wrong size")
         return part
 
     def close(self) -> None:

@@ -251,9 +251,7 @@ class Agent(Driver):
         Then the query was not sent.
         """
         if name.startswith(RESERVED):
-            raise QueryInvalid(
-                f"names that begin with {RESERVED!r} are reserved; no query was sent"
-            )
+            raise QueryInvalid(f"names that begin with {RESERVED!r} are reserved")
         event = query_requested(
             next(self._numbers),
             self._swim.members[self.name],

@@ -225,7 +225,7 @@ async def test_a_broken_connection_fails_all_pending_calls(nursery):
 
     nursery.start_soon(serve_and_break)
     async with open_connections(cluster="c", name="b") as connections:
-        with pytest.raises(ConnectionLost, match="may have been done or not"):
+        with pytest.raises(ConnectionLost, match="may have happened"):
             await connections.call(address, GetNode("x"), timeout=10)
         with pytest.raises(Unreachable, match="no agent was reached"):
             await connections.call(address, GetNode("x"), timeout=10)

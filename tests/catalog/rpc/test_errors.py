@@ -15,6 +15,7 @@ from catalog.errors import (
     ProtocolError,
 )
 from catalog.rpc.errors import ConnectionLost, NotLeading, Unreachable, fault_of, raised
+from quorumkit.errors import reason_of
 
 
 @pytest.mark.parametrize(
@@ -38,7 +39,7 @@ def test_errors_arrive_as_the_nearest_class(error, arrives):
     found = raised(*fault_of(error))
 
     assert arrives is type(found)
-    assert "x" == str(found)
+    assert "x" == reason_of(found)
 
 
 def test_an_unexpected_exception_has_no_code():

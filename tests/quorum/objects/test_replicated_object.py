@@ -417,7 +417,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         list(shop.state.times.items),
         whole.state.items,
     )
-    with pytest.raises(TypeError, match="time zones as fixed offsets"):
+    with pytest.raises(TypeError, match=r"would arrive as .* instead of .*fold=1"):
         add.encode(("times",), 1, (("noon", noon[1].replace(fold=1)),), {})
 
 

@@ -107,14 +107,14 @@ class Acquire(Command[KeyValue]):
             return _without_value(keys.write(key, self.value, self.flags))
         if old is not None and old.session:
             raise Refuse(
-                f"key {key!r} is held by session {old.session!r}; it is unchanged: wait until it "
-                f"changes, then try again",
+                f"key {key!r} is held by session {old.session!r}: wait until it changes, then try "
+                f"again",
                 LOCKED,
             )
         if remaining := db[LOCK_DELAYS].remaining_ms(key):
             raise Refuse(
                 f"the session that held key {key!r} ended, and its lock-delay lasts for another "
-                f"{remaining} ms; the key is unchanged: try again then",
+                f"{remaining} ms: try again then",
                 LOCK_DELAYED,
             )
         lock = keys.next_lock(key)
@@ -140,7 +140,7 @@ class Release(Command[KeyValue]):
         keys = db[KEY_TABLE]
         old = keys.get(self.key)
         if old is None or old.session != self.session:
-            text = f"key {self.key!r} is not held by session {self.session!r}; it is unchanged"
+            text = f"key {self.key!r} is not held by session {self.session!r}"
             raise Refuse(text, NOT_HOLDER)
         return _without_value(keys.write(self.key, self.value, self.flags, session=""))
 

@@ -111,8 +111,8 @@ class CreateSession(Command[None]):
                 raise unknown_check(check_id, node)
             if state.status is Status.CRITICAL:
                 raise Refuse(
-                    f"check {check_id!r} on node {node!r} is in critical state; no session was "
-                    f"created: wait until it passes, or create the session without it",
+                    f"check {check_id!r} on node {node!r} is in critical state: wait until it "
+                    f"passes, or create the session without it",
                     CHECK_CRITICAL,
                 )
         if db[SESSION_TABLE].get(session.id) is not None:
