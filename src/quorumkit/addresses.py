@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Iterable
 from typing import TypeAlias, TypeVar
 
@@ -63,6 +64,15 @@ def format_address(address: Address) -> str:
     """Return `host:port`, the inverse of `parse_address`."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_ip_address(host: str) -> bool:
+    """Return true for an IPv4 or IPv6 address, and false for a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def is_srv_name(text: str) -> bool:

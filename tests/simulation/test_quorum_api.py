@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from contextlib import ExitStack
 from operator import methodcaller
 from random import Random
 
@@ -40,11 +41,13 @@ def test_no_guarantee_is_broken():
 
 @pytest.mark.long
 async def test_a_follower_that_loses_power_before_its_receipt_soon_gets_another_snapshot(
-    nursery, autojump_clock, monkeypatch
+    nursery, autojump_clock, monkeypatch, request
 ):
     """Nothing closes the transfer's connection then. The simulation has found this."""
     world = World(Random(0), nursery, Counter())
-    monkeypatch.setattr("trio.open_tcp_stream", world.network.dial)
+    stack = ExitStack()
+    request.addfinalizer(stack.close)
+    stack.enter_context(world.network.installed())
     nursery.start_soon(world.network.run)
     await found(world, grows=False)
     for number in range(40):

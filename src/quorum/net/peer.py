@@ -15,6 +15,8 @@ from quorum.net.connection import Connection
 from quorum.net.framing import frame
 from quorum.net.wire import encode
 from quorumkit.addresses import Address
+from quorumkit.dialler import Dialler
+from quorumkit.outage import Outage
 
 WAITING_BYTES_MAX = 1 << 20
 """Bytes kept for a peer while there is no connection. The oldest frames are dropped; the newest one
@@ -30,6 +32,7 @@ class Peer:
     """Another server of the cluster."""
 
     name: NodeId
+    dialler: Dialler
     address: Address | None = None
     connections: list[Connection] = field(factory=list)
     """Open connections, the newest last. There are two when both servers dialled at once."""
@@ -39,8 +42,7 @@ class Peer:
     """True while a task connects to this peer, or uses the connection that it made."""
     checks: int = 0
     """Attempts left to find out whether the peer's process has stopped."""
-    logged_error: str = ""
-    """The last logged reason why this peer is unreachable."""
+    outage: Outage = field(factory=Outage)
     receipt_wait: trio.CancelScope | None = None
     """The wait for the receipt of the newest snapshot. It ends when a connection falls silent,
     because a peer that has lost power closes nothing, and would wait minutes for the next one."""
@@ -88,6 +90,7 @@ class Peer:
         self.connections.remove(connection)
         if lasted:
             self.checks = CHECKS_MAX
+            self.dialler.reset_backoff()
 
     def forget_waiting(self) -> None:
         """Drop the frames that wait."""

@@ -12,9 +12,11 @@ every program that reaches the port and names the cluster is accepted, so protec
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from logging import INFO, WARNING
 from math import inf
 from random import Random
+from time import monotonic
 from typing import Any
 
 import trio
@@ -42,8 +44,9 @@ from quorum.net.peer import Peer, frames_by_peer
 from quorum.net.tls import Tls
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
-from quorumkit.addresses import WILDCARDS, check_address, format_address, parse_address
+from quorumkit.addresses import WILDCARDS, Address, check_address, format_address, parse_address
 from quorumkit.certificates import certificate_names
+from quorumkit.dialler import DialError, Dialler, on_trio
 from quorumkit.listeners import open_tcp_listeners
 
 __all__ = ["MAGIC", "TcpLinks"]
@@ -57,12 +60,12 @@ SNAPSHOTS_MAX = 2
 PARTIAL_SECONDS_MAX = 600.0
 """Seconds for which the beginning of an interrupted snapshot is kept."""
 
-BACKOFF_MIN, BACKOFF_MAX = 0.05, 1.0
-"""Seconds between attempts to connect: doubled each time, and varied at random."""
-
 REFUSED_BACKOFF_MAX = 0.25
-"""The limit while a peer's port is closed. Such attempts are cheap, and a peer that returns with an
-empty disk must hear from its cluster before it bootstraps another one."""
+"""The longest pause between attempts while a peer's port is closed. Such attempts are cheap, and a
+peer that returns with an empty disk must hear from its cluster before it bootstraps another one."""
+
+LASTING_SECONDS = 1.0
+"""A connection that lasts longer was in working order, so its end is news about the peer."""
 
 SEARCH_SECONDS = 10.0
 """Seconds for which a peer that cannot be reached delays a bootstrap, for example while the network
@@ -184,7 +187,7 @@ class TcpLinks:
 
     def learn(self, peer: NodeId, address: str) -> None:
         """See `Link.learn`. `0.0.0.0` and `::` do not replace a known host."""
-        known = self._peers.setdefault(peer, Peer(peer))
+        known = self._peer(peer)
         try:
             host, port = parse_address(address)
             if host in WILDCARDS and known.address and known.address[1] == port:
@@ -193,6 +196,15 @@ class TcpLinks:
         except ValueError as error:  # it comes from the log, so it must not stop the server
             known.address = None
             self._log_unreachable(known, f"its address is invalid: {error}")
+
+    def _peer(self, name: NodeId) -> Peer:
+        if name not in self._peers:
+            self._peers[name] = self._new_peer(name)
+        return self._peers[name]
+
+    def _new_peer(self, name: NodeId) -> Peer:
+        dialler = Dialler((), seconds=HANDSHAKE_TIMEOUT, faults=(QuorumError,), random=self._random)
+        return Peer(name, dialler)
 
     async def run(
         self,
@@ -232,7 +244,7 @@ class TcpLinks:
         self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
     ) -> None:
         """See `Link.send_snapshot`."""
-        peer = self._peers.get(to) or Peer(to)
+        peer = self._peers.get(to) or self._new_peer(to)
         stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT)
         try:
             rate, wait = self._snapshot_rate, trio.CancelScope()
@@ -270,11 +282,13 @@ class TcpLinks:
         """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
         deadline = trio.current_time() + SEARCH_SECONDS
         while not self._hello().identity.cluster_id:
+            began = trio.current_time()
             try:
                 stream, hello, _ = await self._connect(peer, Purpose.MESSAGES)
-            except (OSError, QuorumError) as error:
-                is_silent = isinstance(error.__cause__, trio.TooSlowError)
-                may_live = is_silent or (trio.current_time() < deadline and not _is_refusal(error))
+            except DialError as error:
+                now = trio.current_time()
+                is_silent = now >= began + HANDSHAKE_TIMEOUT  # the peer, or the name service
+                may_live = is_silent or (now < deadline and not error.refused)
                 if not (self._await_founders if is_founder else may_live):
                     break
                 why = "it may belong to a living cluster, so this server does not bootstrap yet"
@@ -326,7 +340,7 @@ class TcpLinks:
             if hello.purpose is Purpose.SNAPSHOT:
                 await self._receive_snapshot(stream, reader, hello)
             else:
-                peer = self._peers.setdefault(hello.sender, Peer(hello.sender))
+                peer = self._peer(hello.sender)
                 peer.check_caller(hello.identity)
                 await self._exchange_messages(stream, reader, peer, hello.identity)
         except trio.TooSlowError:
@@ -384,10 +398,10 @@ class TcpLinks:
             if kept is not None and kept.sender == hello.sender and self._nursery is not None:
                 self._nursery.start_soon(self._forget, kept)
 
-    async def _forget(self, partial: transfer.Partial) -> None:
+    async def _forget(self, kept: transfer.Partial) -> None:
         """Discard a partial snapshot whose transfer is not resumed in time."""
         await trio.sleep(PARTIAL_SECONDS_MAX)
-        if self._resume_cache.kept is partial:
+        if self._resume_cache.kept is kept:
             self._resume_cache.clear()
 
     async def _exchange_messages(
@@ -409,6 +423,11 @@ class TcpLinks:
         if self._own.frames:
             connection.send(self._own.frames)
         peer.opened(connection, identity.server_id)
+        text = "%(server)s is connected to %(peer)s"
+        if peer.outage.ended():
+            log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=name)
+        else:
+            log_event(INFO, "connected", text, server=self.id, peer=name)
         try:
             with connection.scope:
                 while bodies := await connection.receive():
@@ -419,7 +438,7 @@ class TcpLinks:
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")
         finally:
-            peer.closed(connection, lasted=trio.current_time() - began > BACKOFF_MAX)
+            peer.closed(connection, lasted=trio.current_time() - began > LASTING_SECONDS)
             if peer.checks:
                 self._dial_if_needed(peer)
             if peer.address is None and not peer.connections:
@@ -445,38 +464,31 @@ class TcpLinks:
 
         One is needed to send queued frames, or to check whether the peer's process has stopped.
         """
-        backoff = BACKOFF_MIN
         while not peer.connections and (peer.waiting or peer.checks):
-            began, backoff_max = trio.current_time(), BACKOFF_MAX
+            is_refused = False
             try:
                 stream, hello, reader = await self._connect(peer, Purpose.MESSAGES)
                 async with stream:
-                    text = "%(server)s is connected to %(peer)s"
-                    log_event(INFO, "connected", text, server=self.id, peer=peer.name)
                     await self._exchange_messages(stream, reader, peer, hello.identity)
             except (OSError, QuorumError) as error:
                 self._log_unreachable(peer, str(error))
-                if _is_refusal(error):
-                    backoff_max = REFUSED_BACKOFF_MAX
-                if peer.checks and _is_refusal(error):
-                    assert self._receiver is not None
-                    self._receiver.stopped(peer.name)
-                    peer.checks = 0
+                is_refused = isinstance(error, DialError) and error.refused
+            if peer.checks and is_refused:
+                assert self._receiver is not None
+                self._receiver.stopped(peer.name)
+                peer.checks = 0
             peer.forget_waiting()  # it will be stale by the time of the next attempt
             if peer.checks:
                 peer.checks -= 1
                 await trio.sleep(CHECK_PAUSE)
-                continue
-            if trio.current_time() - began > BACKOFF_MAX:
-                backoff = BACKOFF_MIN
-            await trio.sleep(min(backoff, backoff_max) * (0.5 + self._random.random()))
-            backoff = min(2 * backoff, BACKOFF_MAX)
+            else:
+                pause = peer.dialler.pause()
+                await trio.sleep(min(pause, REFUSED_BACKOFF_MAX) if is_refused else pause)
         peer.dialling = False
 
     def _log_unreachable(self, peer: Peer, error: str) -> None:
-        """Log why a peer cannot be reached, unless the log has it already."""
-        if error != peer.logged_error:
-            peer.logged_error = error
+        """Log why a peer cannot be reached, unless the log has said so lately."""
+        if peer.outage.failed(error, monotonic()):
             text = "%(server)s cannot reach %(peer)s: %(error)s"
             log_event(WARNING, "unreachable", text, server=self.id, peer=peer.name, error=error)
 
@@ -484,27 +496,18 @@ class TcpLinks:
         """Log once that a server has neither a connection nor a known address."""
         if name not in self._unknown and len(self._unknown) < CONNECTIONS_MAX:
             self._unknown.add(name)
-            self._log_unreachable(Peer(name), _NO_ADDRESS)
+            self._log_unreachable(self._new_peer(name), _NO_ADDRESS)
 
     async def _connect(self, peer: Peer, purpose: Purpose) -> tuple[Stream, Hello, FrameReader]:
-        """Return a connection after its handshake; raise OSError or ProtocolError without one."""
-        if peer.address is None:
-            raise ConnectionError(f"the address of {peer.name} is not known")
-        try:
-            with trio.fail_after(HANDSHAKE_TIMEOUT):
-                raw = await trio.open_tcp_stream(*peer.address)
-                try:
-                    return await self._introduce(raw, peer, purpose)
-                except BaseException:
-                    await trio.aclose_forcefully(raw)
-                    raise
-        except trio.TooSlowError as error:
-            raise ConnectionError(f"no answer within {HANDSHAKE_TIMEOUT:g} s") from error
-        except trio.BrokenResourceError as error:
-            raise ConnectionError("the connection broke in the handshake") from error
+        """Return a connection after its handshake, or raise `DialError`."""
+        if peer.address is None or self._nursery is None:
+            raise DialError(f"the address of {peer.name} is not known")
+        peer.dialler.update([peer.address])
+        handshake = partial(self._introduce, peer.name, purpose)
+        return await on_trio.dial(peer.dialler, handshake, self._nursery)
 
     async def _introduce(
-        self, raw: trio.SocketStream, peer: Peer, purpose: Purpose
+        self, name: NodeId, purpose: Purpose, raw: trio.SocketStream, _address: Address
     ) -> tuple[Stream, Hello, FrameReader]:
         """Exchange handshakes; the other end must be the server that the address was given for."""
         ours = self._hello(purpose)
@@ -512,19 +515,8 @@ class TcpLinks:
         if self._tls is None:
             hello, reader = await greet(raw, ours, limit=FRAME_BYTES_MAX)
         else:
-            stream = await self._tls.dial(raw, peer.name)
+            stream = await self._tls.dial(raw, name)
             hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=b"")
-        if hello.sender != peer.name:
-            assert peer.address is not None, "this server dialled it"
-            where = format_address(peer.address)
-            raise ProtocolError(
-                f"{hello.sender} is at {where}, not {peer.name}: correct the address"
-            )
-        peer.logged_error = ""
+        if hello.sender != name:
+            raise ProtocolError(f"{hello.sender} is there, not {name}: correct the address")
         return stream, hello, reader
-
-
-def _is_refusal(error: Exception) -> bool:
-    """Return True if the host refused connections to the port at each of its addresses."""
-    reasons = error.__cause__
-    return isinstance(reasons, ExceptionGroup) and reasons.split(ConnectionRefusedError)[1] is None

@@ -15,6 +15,7 @@ from quorum.net.connection import RECEIVING, Connection, greet
 from quorum.net.framing import FrameReader, frame
 from quorum.net.peer import Peer
 from quorum.net.wire import Hello
+from quorumkit.dialler import Dialler
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20
@@ -159,7 +160,7 @@ async def test_a_notice_of_progress_is_no_message(nursery, pair):
 def test_a_message_larger_than_the_limit_waits_alone(monkeypatch):
     """Without a connection the newest message is kept, whatever its size."""
     monkeypatch.setattr(peers, "WAITING_BYTES_MAX", 100)
-    peer = Peer("bob")
+    peer = Peer("bob", Dialler((), seconds=1.0))
     for frames in ([b"a" * 60], [b"b" * 60], [b"c" * 200]):
         assert not peer.send(frames)
     assert [b"c" * 200] == list(peer.waiting)

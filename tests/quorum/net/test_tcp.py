@@ -101,7 +101,7 @@ async def test_a_connection_that_was_lost_is_made_again(nursery):
 
 async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
     """Both ends of a connection report it, unless the port is still open."""
-    monkeypatch.setattr(links, "BACKOFF_MAX", 0.05)
+    monkeypatch.setattr(links, "LASTING_SECONDS", 0.05)
     ann, mailbox = await open_links(nursery, "ann")
     async with trio.open_nursery() as life:
         bob, others = await open_links(life, "bob")
@@ -139,7 +139,7 @@ async def test_a_wrong_address_is_noticed(nursery, caplog):
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("cem", bob.address)
     ann.send([Send("cem", TimeoutNow(1))])
-    await wait_until(lambda: f"bob is at {bob.address}, not cem" in caplog.text)
+    await wait_until(lambda: f"{bob.address}: bob is there, not cem" in caplog.text)
     assert [] == mailbox.events
 
 

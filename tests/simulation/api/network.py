@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
 from random import Random
+from typing import Any
+from unittest.mock import patch
 
 import trio
 
@@ -135,7 +139,17 @@ class Network:
         for stream in [each for each in self.streams if each.host == host]:
             stream.close(silently=silently)
 
-    async def dial(self, host: str, _port: int) -> Stream:
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        """Stand in for the sockets, and for DNS, in which each machine's name is its address."""
+
+        async def look_up(host: str, port: int, **_: object) -> list[Any]:
+            return [(0, 0, 0, "", (host, port))]
+
+        with patch("trio.open_tcp_stream", self.dial), patch("trio.socket.getaddrinfo", look_up):
+            yield
+
+    async def dial(self, host: str, _port: int, **_: object) -> Stream:
         """Stand in for `trio.open_tcp_stream`."""
         here = HERE.get()
         await trio.sleep(2 * self.ticks * TICK)

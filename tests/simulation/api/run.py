@@ -141,7 +141,7 @@ def _reproducible(seed: int, random: Random) -> Iterator[None]:
 async def _play(scenario: Scenario, random: Random, report: Report) -> None:
     async with trio.open_nursery() as nursery:
         world = World(random, nursery, report.counts)
-        with patch("trio.open_tcp_stream", world.network.dial):
+        with world.network.installed():
             nursery.start_soon(world.network.run)
             extra = random.choice(list(EXTRAS)) if scenario.callers else ""
             world.note(f"procedure: {report.procedure}", extra)

@@ -1,0 +1,47 @@
+"""When a loop that retries without end writes to the log: once, then rarely, and at its end."""
+
+from __future__ import annotations
+
+from typing import Final
+
+REMINDER_SECONDS: Final = 300.0
+"""The interval at which an outage that goes on is logged again."""
+
+REASONS_MAX: Final = 4
+"""Different reasons that are logged within one such interval."""
+
+
+class Outage:
+    """The failures of one retry loop since its last success. The loop itself writes the lines.
+
+    Args:
+        patience: seconds for which failures are normal, as during an election, and not logged.
+
+    """
+
+    def __init__(self, patience: float = 0.0) -> None:
+        self._patience = patience
+        self._began: float | None = None
+        self._logged_at = 0.0
+        self._reasons: set[str] = set()
+
+    def failed(self, reason: str, now: float) -> bool:
+        """Note a failure; return true if it should be logged."""
+        if self._began is None:
+            self._began = now
+        if now - self._began < self._patience:
+            return False
+        if now - self._logged_at >= REMINDER_SECONDS:
+            self._reasons.clear()
+        if reason in self._reasons or len(self._reasons) >= REASONS_MAX:
+            return False
+        self._reasons.add(reason)
+        self._logged_at = now
+        return True
+
+    def ended(self) -> bool:
+        """Note a success; return true if the recovery should be logged, because a failure was."""
+        was_logged = bool(self._reasons)
+        self._began = None
+        self._reasons.clear()
+        return was_logged
