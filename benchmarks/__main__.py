@@ -18,7 +18,6 @@ BENCHMARKS = {
     "failover": "SIGKILL of the leader under load, and spurious elections",
     "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
     "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
-    "sqlite": "writes to a replicated SQLite database, beside dqlite",
     "core": "the Raft core alone: three servers in one thread, no input or output",
     "wire": "messages as bytes, beside cbor2",
     "journal": "the journal, beside a bare write and sync of the same bytes",

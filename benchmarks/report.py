@@ -1,7 +1,7 @@
 """Measure the tables of benchmarks/results.md again, and print the page or write it to a file.
 
     python -m benchmarks report --output benchmarks/results.md    # all tables: about half an hour
-    python -m benchmarks report sqlite consul                   # only these
+    python -m benchmarks report large consul                    # only these
 
 Each table stands between a comment with its command line and `<!-- end -->`. Install the peers
 first, as the page describes; a benchmark without its peer has no ratios.

@@ -1,13 +1,13 @@
-"""A FastAPI service on a replicated SQLite database. See docs/guides/web.md.
+"""A FastAPI service on a replicated object. See docs/guides/web.md.
 
 Usage: quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
  then: SHOP_SERVERS=127.0.0.1:7000 uvicorn shop:app --workers 2
 """
 
 import os
-import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from decimal import Decimal
 from uuid import UUID
 
@@ -15,7 +15,6 @@ from fastapi import FastAPI, Response
 from pydantic import BaseModel
 
 from quorum import ProposalError, aio, command
-from quorum.sqlite import Database
 
 
 class Order(BaseModel):
@@ -23,16 +22,17 @@ class Order(BaseModel):
     price: Decimal
 
 
-class Shop(Database):
-    schema = "CREATE TABLE orders (id TEXT NOT NULL UNIQUE, price TEXT NOT NULL)"
+@dataclass
+class Shop:
+    by_id: dict[UUID, Order] = field(default_factory=dict)
 
     @command
     def add(self, order: Order) -> None:
-        self.db.execute("INSERT INTO orders VALUES (?, ?)", (str(order.id), str(order.price)))
+        if self.by_id.setdefault(order.id, order) is not order:
+            raise ValueError(f"the order {order.id} exists")
 
     def orders(self) -> list[Order]:
-        rows = self.db.execute("SELECT id, price FROM orders ORDER BY rowid")
-        return [Order(id=key, price=price) for key, price in rows]
+        return list(self.by_id.values())
 
 
 @asynccontextmanager
@@ -42,7 +42,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
-app.add_exception_handler(sqlite3.IntegrityError, lambda _, error: Response(str(error), 409))
+app.add_exception_handler(ValueError, lambda _, error: Response(str(error), 409))
 app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
 
 

@@ -16,7 +16,6 @@ DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGES = (
     "embedding.md",
     "registry.md",
-    "sqlite.md",
     "upgrades.md",
     *sorted(f"guides/{page.name}" for page in DOCS.glob("guides/*.md")),
 )

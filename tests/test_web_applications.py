@@ -3,12 +3,11 @@
 import os
 import re
 import signal
-import sqlite3
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import Event
 from uuid import uuid4
@@ -82,12 +81,6 @@ def place_orders(web, acknowledged, stop):
         acknowledged.append((order["id"], order["price"]))
 
 
-def rows_in(directory):
-    (path,) = directory.glob("state/database-*.sqlite")
-    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
-        return database.execute("SELECT * FROM orders ORDER BY rowid").fetchall()
-
-
 def test_the_shop_has_at_most_60_lines():
     """That is all that a replicated service needs."""
     assert len((EXAMPLES / "shop.py").read_text().splitlines()) <= 60
@@ -95,7 +88,7 @@ def test_the_shop_has_at_most_60_lines():
 
 @pytest.mark.long
 def test_the_shop_loses_no_order_when_each_process_is_killed(start, tmp_path):
-    """Three servers and two workers are killed under load. Each database has each order once."""
+    """Three servers and two workers are killed under load. Each order is there once."""
     *ports, web_port = free_ports(4)
     members = ",".join(f"{n}=127.0.0.1:{port}" for n, port in zip(NAMES, ports, strict=True))
     acknowledged, stop = [], Event()
@@ -132,7 +125,6 @@ def test_the_shop_loses_no_order_when_each_process_is_killed(start, tmp_path):
         assert web.post("/orders", json={"id": listed[0][0], "price": 1}).status_code == 409
 
     assert sorted(listed) == sorted(acknowledged)
-    wait_until(lambda: all(rows_in(tmp_path / name) == listed for name in NAMES))
 
 
 @pytest.mark.long

@@ -36,7 +36,6 @@ QUICK: Final = (
     "tests/compatibility",
     "tests/quorumkit",
     "tests/quorum/machine",
-    "tests/quorum/sqlite/test_database.py",
     "tests/quorum/net/test_tls.py",
     "tests/quorum/test_facades.py",
     "tests/quorum/test_metrics.py",

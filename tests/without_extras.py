@@ -22,7 +22,7 @@ OPTIONAL = (
     *("cryptography", "dns", "httpx", "matplotlib", "sqlalchemy"),
     *("aiohttp", "hypothesis", "prometheus_client", "pydantic", "pytest", "requests", "starlette"),
 )
-ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests|sqlalchemy)$")
+ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
 """These modules serve programs that already use a library."""
 
 
@@ -44,7 +44,6 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog.metrics")),
     ("plot", lambda: import_module("quorum.bench.show").plot_file("rates.png")),
-    ("sqlalchemy", lambda: import_module("quorum.sqlite.sqlalchemy")),
 ]
 
 

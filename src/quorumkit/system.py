@@ -11,7 +11,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from io import TextIOWrapper
 from pathlib import Path
 from threading import TIMEOUT_MAX, Lock
@@ -117,12 +117,6 @@ def use_utf8_streams() -> None:
     for stream in (sys.stdin, sys.stdout, sys.stderr):
         if IS_WINDOWS and isinstance(stream, TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors=stream.errors)
-
-
-def remove_unless_open(path: Path) -> None:
-    """Remove a file if it exists. On Windows it stays if it is open, except by `open_file`."""
-    with suppress(PermissionError) if IS_WINDOWS else nullcontext():
-        path.unlink(missing_ok=True)
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:

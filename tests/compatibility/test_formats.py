@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sqlite3
 import zlib
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -78,19 +76,6 @@ async def test_a_later_backup_is_refused(release):
     path = make_snapshot_later(release / "quorum")
     with pytest.raises(quorum.UnsupportedFormat, match=LATER):
         await backup.restore(path, quorum.MemoryStorage(), quorum.Members(["a"]))
-
-
-async def test_a_later_database_is_refused(release):
-    """Our table in it has a version of its own, because it also travels as a snapshot."""
-    (path,) = release.glob("sqlite/state/*.sqlite")
-    with closing(sqlite3.connect(path)) as database, database:
-        database.execute("REPLACE INTO quorum_state VALUES (7, 99, NULL)")
-    before = files_in(path.parent)
-
-    with pytest.raises(quorum.UnsupportedFormat, match=LATER):
-        async with open_shop(release, "sqlite"):
-            pass
-    assert before == files_in(path.parent)
 
 
 @pytest.mark.parametrize(

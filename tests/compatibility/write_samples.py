@@ -21,7 +21,6 @@ import quorum
 import rumor
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 from quorum.batteries import Dict
-from quorum.sqlite import Database
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.messages import WIRE
 
@@ -48,22 +47,7 @@ class Shop:
         return [(item, self.prices.get(item)) for item in self.sold]
 
 
-class SqlShop(Database):
-    """The same in a database."""
-
-    schema = "CREATE TABLE sales (item TEXT, price INTEGER)"
-
-    @quorum.command
-    def sell(self, item: str, price: int) -> None:
-        """Note a sale."""
-        self.db.execute("INSERT INTO sales VALUES (?, ?)", (item, price))
-
-    def sales(self) -> list[tuple[str, int]]:
-        """Return the items with their prices, in the order of their sales."""
-        return self.db.execute("SELECT item, price FROM sales ORDER BY rowid").fetchall()
-
-
-SHOPS: dict[str, Any] = {"quorum": Shop, "sqlite": SqlShop}
+SHOPS: dict[str, Any] = {"quorum": Shop}
 """The class of the state in each data directory."""
 
 
@@ -132,9 +116,9 @@ def write_wire(folder: Path) -> None:
 
 def shrink(folder: Path) -> None:
     """Delete the files that a server makes anew, and compress those that are mostly zeros."""
-    for path in [*folder.rglob("reserve"), *folder.rglob("lock"), *folder.rglob("*-shm")]:
+    for path in [*folder.rglob("reserve"), *folder.rglob("lock")]:
         path.unlink()
-    for path in [*folder.rglob("journal-*"), *folder.rglob("*.sqlite*")]:
+    for path in list(folder.rglob("journal-*")):
         path.with_name(f"{path.name}.gz").write_bytes(gzip.compress(path.read_bytes(), mtime=0))
         path.unlink()
 

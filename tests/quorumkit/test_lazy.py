@@ -109,7 +109,7 @@ def modules_after(program: str) -> set[str]:
 def test_a_replica_in_memory_loads_no_tools_no_facades_and_no_extras():
     """So it opens sooner."""
     unneeded = (
-        *("quorum.sqlite", "sqlite3", "pydantic"),
+        *("sqlite3", "pydantic"),
         *("quorum.testing", "quorum.cli", "quorum.backup", "quorum.recover"),
         *("quorum.aio", "quorum.blocking", "quorum.batteries", "asyncio", "rumor", "catalog"),
     )
@@ -122,7 +122,7 @@ def test_a_replica_in_memory_loads_no_tools_no_facades_and_no_extras():
 @pytest.mark.long
 def test_raft_and_gossip_load_only_their_four_libraries():
     """All other packages are extras, which are imported where they are used."""
-    ours = modules_after("from quorum import *; from rumor import *; import quorum.sqlite")
+    ours = modules_after("from quorum import *; from rumor import *")
     libraries = modules_after("import attrs, cattrs.preconf.cbor2, cbor2, trio")
 
     packages = {name.partition(".")[0] for name in ours - libraries} - sys.stdlib_module_names

@@ -12,7 +12,6 @@ import socket
 import subprocess
 import sys
 import threading
-from contextlib import closing
 from datetime import UTC, datetime
 from math import inf
 from types import SimpleNamespace
@@ -27,7 +26,6 @@ from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking
 from quorum.batteries import Counter
 from quorum.objects import cattrs_types
 from quorum.objects.conversion import Form
-from quorum.sqlite.files import Files
 from quorum.storage.disk import RealDisk
 from quorum.testing import simulate
 from quorumkit import system
@@ -108,12 +106,6 @@ def test_a_failed_full_sync_is_an_error(monkeypatch, tmp_path):
     like_macos(monkeypatch, errno.EIO)
     with pytest.raises(OSError, match=os.strerror(errno.EIO)):
         system.sync_directory(tmp_path)
-
-
-def test_sqlite_syncs_to_the_drive_on_macos(tmp_path):
-    """Without the setting it would use `fsync` there."""
-    with closing(Files(tmp_path, lambda _: None)) as files:
-        assert [(1,)] == list(files.writer.run("PRAGMA fullfsync"))
 
 
 def test_a_socket_has_room_for_the_largest_datagram_on_macos(monkeypatch):

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from quorum.calls.batches import Batches, CallBatch, QueuedCall
 from quorum.machine.sessions import Sessions
-from quorum.objects.commands import CommandMethod
 from quorum.remote.answers import Answers
-from quorum.sqlite.calls import Calls
-from quorum.sqlite.writer import Writer
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
@@ -86,27 +83,3 @@ def reply_of_any_size(patch):
         pass
 
     patch.setattr(Answers, "flush", sabotaged)
-
-
-@broken(Named(TESTS + "the_calls_of_a_database_get_different_random_numbers"))
-def seed_shared(patch):
-    """The calls of an entry get the same random numbers."""
-    begin = Writer.begin_command
-    patch.setattr(
-        Writer, "begin_command", lambda it, seed, *rest, **more: begin(it, seed[:-1], *rest, **more)
-    )
-
-
-@broken(Named(TESTS + "a_rollback_in_a_batch_undoes_only_its_own_call"))
-def rollback_undoes_neighbours(patch):
-    """A batch goes on after one of its calls has ended the transaction."""
-    apply = Calls._apply
-    patch.setattr(
-        Calls, "_apply", lambda it, call, index, stamp, _: apply(it, call, index, stamp, 0)
-    )
-
-
-@broken(Named(TESTS + "a_paused_database_is_resumed_beside_waiting_calls"))
-def own_command_shares_entry(patch):
-    """The command that ends a pause is refused together with the others."""
-    patch.setattr(CommandMethod, "is_alone", property(lambda _: False))

@@ -68,9 +68,7 @@ def made_up_calls(state: object) -> Iterator[tuple[str, str | None]]:
     """Yield the name of each command and then of each query, with a call if one can be made up."""
     methods = _methods(type(state))
     for name in sorted(methods, key=lambda name: marked(methods[name]) is None):
-        known = marked(methods[name])
-        if known is None or not known.name.startswith("_quorum_"):  # such as `pause_writes`
-            yield name, _made_up(name, methods[name])
+        yield name, _made_up(name, methods[name])
 
 
 def _made_up(name: str, method: Callable[..., Any]) -> str | None:

@@ -224,7 +224,7 @@ class Batches:
     def add(self, call: QueuedCall[Any]) -> None:
         """Add a call to the open batch if it fits, or else to a new one."""
         command, batch = call.command, self._open
-        is_alone = type(call.request) is not bytes or (command is not None and command.is_alone)
+        is_alone = type(call.request) is not bytes
         size = inf if is_alone else len(call.request) + CALL_OVERHEAD_BYTES
         moments = command is not None and command.moment is not None
         if (

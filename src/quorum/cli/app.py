@@ -9,14 +9,13 @@ from contextlib import suppress
 from importlib.metadata import version
 from typing import Final
 
-from quorum.cli import backup, bench, inspect, members, recover, replace, serve, sqlite
+from quorum.cli import backup, bench, inspect, members, recover, replace, serve
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
     "bench": (bench, "measure the rate and the latency of a replicated class"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
-    "sqlite": (sqlite, "import or export an SQLite file, or pause writes for a new SQLite"),
     "inspect": (inspect, "describe a data directory"),
     "replace": (replace, "set a damaged data directory aside"),
     "recover": (recover, "make a new cluster from one survivor, after the loss of a majority"),

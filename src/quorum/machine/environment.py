@@ -32,8 +32,6 @@ def describe_environment() -> str:
             f"locale {name}": locale.setlocale(getattr(locale, name)) for name in _LOCALE_CATEGORIES
         },
     }
-    if "quorum.sqlite" in sys.modules:
-        settings["SQLite"] = sys.modules["sqlite3"].sqlite_version
     text = "\n".join(f"{name} {value}" for name, value in settings.items())
     return text.encode("ascii", "replace").decode()[:ENVIRONMENT_LENGTH_MAX]
 

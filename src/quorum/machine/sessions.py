@@ -183,7 +183,7 @@ class Sessions(StateMachine):
         """The wrapped state machine, for reading."""
         self.version, self.confidential = machine.version, machine.confidential
         self.release = machine.release
-        self.in_thread, self.reads_concurrently = machine.in_thread, machine.reads_concurrently
+        self.in_thread = machine.in_thread
         self._clock = 0
         """The highest stamp seen, in milliseconds."""
         self._sessions: OrderedDict[int, _Session] = OrderedDict()
@@ -240,10 +240,6 @@ class Sessions(StateMachine):
     def is_loading(self) -> bool:
         """See `StateMachine.is_loading`."""
         return self.machine.is_loading()
-
-    def interrupt(self) -> None:
-        """See `StateMachine.interrupt`."""
-        self.machine.interrupt()
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""
@@ -465,42 +461,6 @@ class Sessions(StateMachine):
     def _list_deadlines(self) -> None:
         self._deadlines = [(session.deadline, key) for key, session in self._sessions.items()]
         heapify(self._deadlines)
-
-
-class StoredSessions(Sessions):
-    """Sessions for a subclass that saves each changed row in the transaction of its commands."""
-
-    def __init__(self, machine: StateMachine, **limits: int) -> None:
-        super().__init__(machine, **limits)
-        self._changed: dict[int, Index] = {}
-
-    @property
-    def clock(self) -> int:
-        """The cluster time of the last command, in milliseconds."""
-        return self._clock
-
-    def load(self, clock: int, rows: Sequence[Row]) -> None:
-        """Replace all sessions by saved ones, which are sorted by their last activity."""
-        self._put_in_place(Image(self._limits, clock, tuple(rows)))
-        self._changed, self._dropped = {}, []
-
-    def take_changes(self) -> Iterator[tuple[int, Index, Row | None]]:
-        """Yield ID, last activity and row of each changed session; None for one that has ended."""
-        changed, self._changed = self._changed, {}
-        for key, active in changed.items():
-            session = self._sessions.get(key)
-            yield key, active, None if session is None else session.row(key)
-
-    def _receive(self, index: Index, envelope: bytes) -> _ResultSlot | _DirectReply:
-        decision = super()._receive(index, envelope)
-        if self._sessions:  # a request that changes a session moves it to the end
-            self._changed[next(reversed(self._sessions))] = index
-        return decision
-
-    def _end(self, key: int) -> None:
-        if key in self._sessions:
-            self._changed[key] = 0
-        super()._end(key)
 
 
 def _replacement(answer: Any, error: ValueError) -> Failed | WithoutResult:

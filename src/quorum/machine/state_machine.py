@@ -56,9 +56,6 @@ class StateMachine(ABC):
     only through `Server.look`. While it is more than `Config.unapplied_bytes_max` behind, commands
     raise `Overloaded`."""
 
-    reads_concurrently: bool = False
-    """True lets `Server.look` use other threads than `in_thread`, and wait for no command."""
-
     confidential: bool = False
     """True if commands contain secrets, which log messages must not show."""
 
@@ -115,9 +112,6 @@ class StateMachine(ABC):
         machine `in_thread`.
         """
         return False
-
-    def interrupt(self) -> None:
-        """End the call under way in the machine's thread. A stopping server's loop calls this."""
 
     # Releases and recovery.
 

@@ -161,11 +161,6 @@ class CommandMethod:
         """True for the library's own commands, which a new cluster applies before it has begun."""
         return self.method.__name__.startswith("_quorum_")
 
-    @cached_property
-    def is_alone(self) -> bool:
-        """True for the library's own commands, which a paused database must not refuse."""
-        return self.name.startswith("_quorum_")
-
     @property
     def parameters(self) -> set[str]:
         """The names of the arguments that a caller may give."""

@@ -8,7 +8,7 @@ at the clock, or refuse in a later release what the log already contains.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import date, datetime, timedelta
@@ -44,15 +44,6 @@ _EXTRA: Final = "__pydantic_extra__"
 
 GIVEN: Final = "*"
 """The key for the optional fields in `model_fields_set`, which `exclude_unset` depends on."""
-
-_LOADED: Final = "*loaded"
-"""Stands among those fields if SQLModel has loaded the object from a database."""
-
-_CHANGED: Final = "*changed "
-"""Stands there before the name of each column that has been assigned since.
-
-Also if it has its first value again: a command may have saved another, which the sender never sees.
-"""
 
 _CHECKED_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
@@ -153,8 +144,6 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
         given = model.model_fields_set - required
-        if is_table:
-            given |= _row_marks(model)
         if given and _writes_given.get():
             plain[GIVEN] = sorted(given)
         return plain
@@ -167,38 +156,19 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
         values |= values.pop(_EXTRA, {})
         given = required | (values.keys() & plain.get(GIVEN, ()))
         if is_table:
-            return _table_row(kind, values, given, plain.get(GIVEN, ()))
+            return _table_row(kind, values, given)
         return kind.model_construct(_fields_set=given, **values)
 
     return Hooks(to_plain, to_typed)
 
 
-def _row_marks(row: Any) -> set[str]:
-    """Return `_LOADED` and the changed columns if an object of SQLModel is a row of a database.
-
-    One with another key counts as new. So does a `model_copy`, which has its original's state.
-    """
-    state = sys.modules["sqlalchemy"].inspect(row)
-    if state.object is not row or state.was_deleted or not state.has_identity:
-        return set()
-    if state.identity != tuple(state.mapper.primary_key_from_instance(row)):
-        return set()
-    assigned = set(state.mapper.column_attrs.keys()) - state.unmodified
-    return {_LOADED, *(_CHANGED + name for name in assigned)}
-
-
-def _table_row(kind: Any, values: dict[str, Any], given: set[str], marks: Collection[str]) -> Any:
+def _table_row(kind: Any, values: dict[str, Any], given: set[str]) -> Any:
     """Make an object of SQLModel, whose constructor validates nothing, and prepares it for the ORM.
 
-    Relationships are not sent. Those of a detached object raise; those of a new one would be empty.
+    Relationships are not sent.
     """
-    row, orm = kind(**values), sys.modules["sqlalchemy.orm"]
+    row = kind(**values)
     row.model_fields_set.intersection_update(given)
-    if _LOADED in marks:
-        orm.make_transient_to_detached(row)
-        for name in values:
-            if _CHANGED + name in marks:
-                orm.attributes.flag_modified(row, name)
     return row
 
 

@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from copy import deepcopy
-from functools import cached_property, partial, singledispatch
+from functools import cached_property, partial
 from math import inf
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, get_args, get_origin
@@ -383,12 +383,8 @@ class Replicated(StateMachine, Generic[S]):
         return encode_result(result)
 
 
-@singledispatch
 def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
-    """Return the state machine for an object with commands. Its `machine` is a `Replicated`.
-
-    `quorum.sqlite` registers another one for a `Database`.
-    """
+    """Return the state machine for an object with commands. Its `machine` is a `Replicated`."""
     return Sessions(Replicated(state, call_bytes_max=call_bytes_max), **limits)
 
 

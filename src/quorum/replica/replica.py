@@ -152,7 +152,7 @@ class Replica(Generic[S]):
         session, began = self._session, current_time()
         await session.read_barrier()
         with move_on_at(began + session.timeout):
-            return await session.ask(look, began)
+            return await look()
         raise Unavailable(
             f"the read had no result within {session.timeout:g} s: if its query is so slow, raise "
             f"the `timeout` of `open_replica`"
@@ -165,7 +165,7 @@ class Replica(Generic[S]):
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Like `peek`, but outside the event loop if the object is `in_thread` or a `Database`."""
+        """Like `peek`, but outside the event loop if the object is `in_thread`."""
         if not self._in_thread:
             return self._ask(question, args, kwargs)
         return await self.server.look(partial(self._ask, question, args, kwargs))
@@ -174,8 +174,7 @@ class Replica(Generic[S]):
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Call `question` on the local object, which may be stale, and return its result."""
-        machine = self._session.machine
-        if machine.in_thread and not machine.reads_concurrently:
+        if self._in_thread:
             raise TypeError("another thread changes this object: use `await replica.look(...)`")
         return self._ask(question, args, kwargs)
 
@@ -304,12 +303,6 @@ class LocalClient:
         attempt = partial(_until_stopped, self.server.read_barrier)
         timeout = inf if patient else self.timeout
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
-
-    async def ask(self, look: Callable[[], Awaitable[R]], began: float) -> R:
-        """Repeat a query while the machine refuses it, as a `Database` with a new SQLite may."""
-        attempt = partial(_until_stopped, look)
-        timeout = began + self.timeout - current_time()
-        return await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
 
 async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:

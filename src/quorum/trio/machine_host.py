@@ -55,7 +55,7 @@ CLOSE_SECONDS_MAX: Final = 10.0
 """Seconds that a stopping server waits for its machine's thread."""
 
 READERS_MAX: Final = 8
-"""Threads for the reads of a machine that allows them beside its commands. Other reads wait."""
+"""Reads that may be queued in the machine's thread, ahead of a command. Other reads wait."""
 
 WATCHERS_MAX: Final = 2
 """Watches whose queries run at once in threads. Each write wakes all, and other reads must pass."""
@@ -73,7 +73,7 @@ class MachineHost:
         if isinstance(machine, Sessions) and isinstance(machine.machine, OnDisk):
             raise ConfigError(
                 "`Sessions` are kept in memory, so a restart would lose those of a machine on "
-                "disk: use quorum.sqlite, or store request IDs in the machine"
+                "disk: store request IDs in the machine"
             )
         self.machine = machine
         self.index: Index = 0
@@ -137,10 +137,9 @@ class MachineHost:
         return Log(found.mark, found.entries, found.base_term).mark_at(self.index)
 
     async def close(self) -> None:
-        """Interrupt the call under way, if the machine can, and close a machine on disk."""
+        """Wait for the call under way, and close a machine on disk."""
         if self.thread is None:
             return self._close()
-        self.machine.interrupt()
         closing = self.thread.start(self._close)
         self.thread.close()
         with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True):
@@ -168,10 +167,6 @@ class MachineHost:
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function that only reads a machine that has a thread."""
         assert self.thread is not None
-        if self.machine.reads_concurrently:
-            return await trio.to_thread.run_sync(
-                function, abandon_on_cancel=True, limiter=self._readers
-            )
         async with self._readers:  # so that commands wait for a bounded number of reads
             return await self.thread.start(function).result()
 

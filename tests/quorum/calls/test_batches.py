@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sqlite3
 import sys
 import threading
 from contextlib import asynccontextmanager
@@ -17,18 +16,18 @@ import trio
 from attrs import define, evolve, field
 
 import quorum
-from quorum import NOW, Moment, aio, blocking, command, encode
+from quorum import NOW, Entries, Moment, aio, blocking, command, encode
 from quorum.calls import batches
 from quorum.machine import sessions
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
 from quorum.net.connection import Connection
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
+from quorum.objects.replicated_object import with_sessions
 from quorum.remote import protocol, service
 from quorum.testing import simulate
 from quorum.testing.cluster import open_cluster
 from tests.quorum.calls.test_slow_calls import MAY_END, Sales, parts, sales
-from tests.quorum.sqlite.shop import ADD, Shop, apply, closed, names, run, start
 
 MARK: ContextVar[int] = ContextVar("mark", default=0)
 
@@ -222,10 +221,17 @@ async def test_results_have_their_own_limits(kind, monkeypatch):
         assert isinstance(large, bytes if kind == "replica" else ValueError)
 
 
+def apply(machine, first, *payloads):
+    """Apply one run, with one second between its entries."""
+    count = len(payloads)
+    stamps = tuple(range(1000 * first, 1000 * (first + count), 1000))
+    return machine.apply(Entries(first, (1,) * count, stamps, bytes(count), payloads))
+
+
 def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatch):
     """The repetition lacks a cancelled call. Only a result that had no room is lost."""
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 5000)
-    machine, restored = (closed(Notes, result_bytes_max=2500) for _ in range(2))
+    machine, restored = (with_sessions(Notes(), result_bytes_max=2500) for _ in range(2))
     calls = [encode(Notes.make, size) for size in (2000, 2001, 2002, 1)]
     first, again = (command_request(1, 1, 1, join_calls(it)) for it in (calls, [GAP, *calls[1:]]))
     _, results = apply(machine, 1, open_request(), first)
@@ -238,7 +244,7 @@ def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatc
 @pytest.mark.parametrize("rest", [b"", b"\x80", b"\x81\x01", b"\x01", b"\xff"])
 def test_an_invalid_batch_stops_no_server(rest):
     """It fails like any other command that is no call."""
-    assert isinstance(apply(closed(Notes), 1, PREFIX + rest)[0], Failed)
+    assert isinstance(apply(with_sessions(Notes()), 1, PREFIX + rest)[0], Failed)
 
 
 @both
@@ -428,47 +434,3 @@ async def test_a_signal_handler_can_exit_during_a_clients_query():
                 await notes.read(Notes.terminated)
     finally:
         signal.signal(signal.SIGTERM, before)
-
-
-def test_the_calls_of_a_database_get_different_random_numbers():
-    """They are still the same on all servers."""
-    batch = join_calls([run("SELECT random()")] * 3)
-    (one,), (other,) = (apply(start(), 1, batch) for _ in range(2))
-    assert one == other
-    assert len(set(one)) == 3
-
-
-def test_a_rollback_in_a_batch_undoes_only_its_own_call():
-    """SQLite ends the whole transaction, so earlier calls are repeated, and later ones left out."""
-    machine, undone = start(), run(ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)")
-    batch = join_calls([undone, run(ADD("a")), undone, undone, run(ADD("b")), undone])
-    results, last = apply(machine, 1, batch, join_calls([run(ADD("c")), run(ADD("d"))]))
-    assert [type(it) for it in results] == [Failed, bytes, Failed, *[type(None)] * 3]
-    assert not any(isinstance(it, Failed) for it in last)
-    assert names(machine) == ["a", "c", "d"]
-
-
-async def test_each_call_of_a_database_has_its_own_outcome(autojump_clock):
-    """The calls that were left out after a rollback are sent again, and applied once."""
-    undone = ADD("lost"), "INSERT OR ROLLBACK INTO items VALUES (1, NULL)"
-    refused = ADD("lost"), "PRAGMA cache_size = 1"
-    async with open_cluster(Shop) as cluster:
-        shop = cluster.replicas["n1"]
-        await shop.do(Shop.add, "a")
-        calls = [(shop.do, Shop.run, list(each)) for each in ([ADD("a")], undone, refused) * 4]
-        kinds = [type(each).__name__ for each in await together(*calls)]
-        assert kinds == ["list", "IntegrityError", "NotSupportedError"] * 4
-        assert [each.names() for each in await cluster.settle()] == [["a"] * 5] * 3
-
-
-async def test_a_paused_database_is_resumed_beside_waiting_calls(autojump_clock):
-    """In one batch with them, the command that resumes it would be refused too."""
-    async with open_cluster(Shop) as cluster:
-        shop = cluster.replicas["n1"]
-        await shop.do(Shop.add, "a")
-        await shop.do(Shop.pause_writes)
-        resume = partial(shop.do, Shop.pause_writes, paused=False)
-        wrong = shop.do, Shop.run, ["INSERT OR ROLLBACK INTO items VALUES (1, 'b')"]
-        added, failed, resumed = await together((shop.do, Shop.add, "b"), wrong, (resume,))
-        assert (added, resumed) == (2, None)
-        assert isinstance(failed, sqlite3.IntegrityError)

@@ -1,14 +1,13 @@
 """The caller's timeout is the only one: slow reads and commands run once, and are answered."""
 
-import sqlite3
 import threading
 import time
 from contextlib import asynccontextmanager
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 import trio
-from attrs import define
+from attrs import define, field
 
 import quorum
 from benchmarks.cluster import free_ports
@@ -16,22 +15,22 @@ from quorum import Unavailable, blocking, command, migration
 from quorum.net import client_port
 from quorum.remote import channel, service
 from quorum.remote import client as client_module
-from quorum.sqlite import Database
-from tests.quorum.sqlite.shop import until
+from tests.quorum.disk_cluster import until
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
 RUNS: list[str] = []
 MAY_END = threading.Event()
 
 
-class Sales(Database):
-    schema = "CREATE TABLE sales (colour TEXT, cents INTEGER)"
+@define
+class Sales:
+    in_thread: ClassVar[bool] = True
+    sales: list[Any] = field(factory=list)
 
     @command
     def add(self, colour: str | None, cents: float) -> tuple[str, int]:
-        insert = "INSERT INTO sales VALUES (?, ?) RETURNING *"
-        rows: list[tuple[str, int]] = self.db.execute(insert, (colour, cents)).fetchall()
-        return rows[0]
+        self.sales.append((colour, int(cents) if cents == int(cents) else cents))
+        return self.sales[-1]  # type: ignore[no-any-return]
 
     @command
     def close_books(self) -> int:
@@ -44,16 +43,8 @@ class Sales(Database):
         MAY_END.wait(30)
         return 7
 
-    def count_for_ever(self) -> None:
-        numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)"
-        RUNS.append("query")
-        try:
-            self.db.execute(f"{numbers} SELECT count(*) FROM n")
-        except sqlite3.OperationalError as error:
-            RUNS.append(str(error))
-
     def rows(self) -> list[tuple[str, int]]:
-        return self.db.execute("SELECT * FROM sales").fetchall()
+        return self.sales
 
     def any_rows(self):
         return self.rows()
@@ -149,31 +140,6 @@ async def test_a_read_ends_with_the_timeout_of_its_replica(tmp_path):
             await replica.read(Sales.report)
 
 
-async def test_a_read_that_a_client_has_cancelled_is_interrupted(tmp_path):
-    """Eight of them would keep all of the server's threads, so that nobody could read."""
-    async with sales(tmp_path) as (_, client):
-        async with trio.open_nursery() as calls:
-            calls.start_soon(client.read, Sales.count_for_ever)
-            while not RUNS:  # noqa: ASYNC110 - another thread adds to it
-                await trio.sleep(0.01)
-            calls.cancel_scope.cancel()
-        while len(RUNS) == 1:  # noqa: ASYNC110
-            await trio.sleep(0.01)
-        assert RUNS == ["query", "interrupted"]
-        assert await client.read(Sales.rows) == [("red", 1)]
-
-
-async def test_the_query_of_a_watch_that_a_client_has_cancelled_is_interrupted(tmp_path):
-    """It would keep one of the server's threads."""
-    async with sales(tmp_path) as (_, client):
-        async with trio.open_nursery() as calls:
-            calls.start_soon(client.watch(Sales.count_for_ever).__anext__)
-            await until(lambda: RUNS)
-            calls.cancel_scope.cancel()
-        await until(lambda: len(RUNS) == 2)
-        assert RUNS == ["query", "interrupted"]
-
-
 async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path, monkeypatch):
     """Both requests had the number 0, so the client dropped its connection."""
     perform, connections = service.Service._perform, set()
@@ -191,37 +157,19 @@ async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path
         connections.clear()
         for _ in range(3):
             RUNS.clear()
+            MAY_END.clear()
             async with trio.open_nursery() as calls:
-                calls.start_soon(client.read, Sales.count_for_ever)
+                calls.start_soon(client.read, Sales.report)
                 await until(lambda: RUNS)
                 calls.cancel_scope.cancel()
-            await until(lambda: len(RUNS) == 2)
+            MAY_END.set()
+            await client.read(Sales.rows)
         assert await client.read(Sales.rows) == [("red", 1)]
     assert len(connections) <= 1
 
 
-async def test_a_cancelled_read_is_interrupted_once_the_rest_of_its_batch_is_answered(tmp_path):
-    """Only a cancellation looked whether anybody still waited for the batch."""
-
-    async def give_up(scope):
-        with scope:
-            await client.read(Sales.count_for_ever)
-
-    async with sales(tmp_path) as (_, client):
-        async with trio.open_nursery() as calls:
-            calls.start_soon(client.read, Sales.report)
-            await until(lambda: RUNS)  # so that the next two are sent together
-            calls.start_soon(give_up, scope := trio.CancelScope())
-            calls.start_soon(client.read, Sales.report)
-            await until(lambda: len(RUNS) == 3)
-            scope.cancel()
-            MAY_END.set()
-        await until(lambda: len(RUNS) == 4)
-        assert RUNS[-1] == "interrupted"
-
-
 async def test_rows_reach_a_client_unchanged_or_not_at_all(tmp_path):
-    """A column of SQLite holds any type, whatever the annotation says."""
+    """A list holds any type, whatever the annotation says."""
     async with sales(tmp_path) as (_, client):
         with pytest.raises(quorum.AppliedWithoutResult, match="annotation"):
             await client.do(Sales.add, None, 19.99)

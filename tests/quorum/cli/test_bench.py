@@ -18,7 +18,6 @@ from quorum.batteries import Value
 from quorum.bench import cluster, show
 from quorum.bench.calls import CallTemplate, made_up_calls
 from quorum.cli.app import main
-from quorum.sqlite import Database
 
 SHOP = "tests.quorum.cli.test_bench:Shop"
 ROOT = Path(__file__).resolve().parents[3]
@@ -49,14 +48,6 @@ class Shop:
     @command
     def order(self, order: Order) -> None:
         self.stock[order.item] = 0
-
-
-class Notes(Database):
-    schema = "CREATE TABLE notes (text TEXT)"
-
-    @command
-    def add(self, text: str) -> None:
-        self.db.execute("INSERT INTO notes VALUES (?)", (text,))
 
 
 def start(directory: Path, *arguments: str, state: str = SHOP) -> subprocess.Popen[str]:
@@ -180,17 +171,6 @@ def test_named_calls_are_measured_at_a_follower_and_through_a_client(tmp_path, a
     assert process.returncode == 0, notes
     assert [row[0] for row in rows_of(table)] == calls
     assert all(float(row[3].replace(",", "")) > 0 for row in rows_of(table))
-
-
-@pytest.mark.long
-def test_a_database_is_measured_without_the_commands_for_operators(tmp_path):
-    """`pause_writes` would stop all others."""
-    notes = SHOP.replace("Shop", "Notes")
-    with start(tmp_path, "--callers=2", "--seconds=0.05", state=notes) as process:
-        table, errors = process.communicate(timeout=300)
-
-    assert process.returncode == 0, errors
-    assert [row[0] for row in rows_of(table)] == ["add(f'key-{n % 1000}')"]
 
 
 @pytest.mark.long

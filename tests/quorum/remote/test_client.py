@@ -213,14 +213,6 @@ async def test_a_new_member_needs_an_address_of_its_own(servers):
         assert (await client.status()).members.learners == ("b",)
 
 
-async def test_pausing_sqlite_at_servers_of_another_class_is_an_error(servers, capsys):
-    """The command says so without a traceback."""
-    servers.founders = ("a",)
-    await servers.start("a")
-    assert 1 == await trio.to_thread.run_sync(main, ["sqlite", "pause", servers.at["a"]])
-    assert "the servers do not run a `quorum.sqlite.Database`" in capsys.readouterr().err
-
-
 @pytest.mark.usefixtures("one_old_server")
 async def test_mistakes_of_a_client_stop_no_server(servers):
     """In the log an unknown command or argument would stop all of them."""

@@ -17,13 +17,12 @@ from quorum import (
     JournalStorage,
     Members,
     MemoryNetwork,
-    open_replica,
     open_server,
 )
 from quorum.core.effects import Persist
 from quorum.core.messages import Entries
 from quorum.testing import FaultyDisk
-from tests.quorum.sqlite.shop import Shop
+from tests.quorum.disk_cluster import FileJournal
 
 SPACE = 400_000
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)
@@ -139,10 +138,13 @@ async def test_a_machine_on_disk_gets_the_reserve_at_a_start_without_space(tmp_p
     async def add(name):
         storage = JournalStorage(tmp_path, node="ann", cluster="x", members=Members(("ann",)))
         links = MemoryNetwork().link("ann")
-        async with open_replica("ann", Shop(), storage=storage, links=links, config=QUICK) as shop:
+        async with open_server(
+            "ann", FileJournal(), storage=storage, links=links, config=QUICK
+        ) as ann:
             reserved = (tmp_path / "reserve").stat().st_size
-            await shop.do(Shop.run, [f"INSERT INTO items (name) VALUES ('{name}')"])
-            return bool(reserved), bool(shop.server.statistics().snapshot_index)
+            await ann.wait_leader()
+            await ann.propose(name.encode())
+            return bool(reserved), bool(ann.statistics().snapshot_index)
 
     assert (True, False) == await add("a")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))

@@ -16,7 +16,6 @@ from quorum import (
     MachineFailed,
     MemoryNetwork,
     MemoryStorage,
-    OnDisk,
     Overloaded,
     Sessions,
     command,
@@ -24,9 +23,8 @@ from quorum import (
 )
 from quorum.config import tuned
 from quorum.trio import applier
-from quorumkit.durable_files import write_durably
 from tests.quorum.conftest import Journal
-from tests.quorum.sqlite.shop import SMALL_LOG, start_cluster, until
+from tests.quorum.disk_cluster import SMALL_LOG, FileJournal, start_cluster, until
 
 
 class SlowJournal(Journal):
@@ -49,41 +47,6 @@ class SlowJournal(Journal):
         self.threads.add(threading.current_thread().name)
         self.running.wait()
         return method(self, *arguments)
-
-    def interrupt(self) -> None:
-        """End the wait."""
-        self.running.set()
-
-
-class FileJournal(Journal, OnDisk):
-    """Writes its file only in `sync`, so that each restart is like a power cut."""
-
-    def open(self, directory):
-        """See `OnDisk`."""
-        self.path, self.applied, self.exports = directory / "journal", 0, 0
-        if not self.path.exists():
-            return 0
-        index, _, state = self.path.read_bytes().partition(b" ")
-        self.restore(state)
-        return int(index)
-
-    def command(self, entry):
-        """Count the command."""
-        self.applied += 1
-        return super().command(entry)
-
-    def sync(self, index):
-        """See `OnDisk`."""
-        write_durably(self.path, b"%d %s" % (index, self.snapshot()))
-
-    def export(self):
-        """See `OnDisk`."""
-        self.exports += 1
-        state = self.snapshot()
-        return lambda path: path.write_bytes(state)
-
-    def close(self):
-        """See `OnDisk`."""
 
 
 COMMANDS = [b"%d" % number for number in range(35)]
@@ -289,6 +252,6 @@ async def test_sessions_in_memory_refuse_a_machine_on_disk():
         "links": MemoryNetwork().link("ann"),
         "config": Config(),
     }
-    with pytest.raises(ConfigError, match=r"quorum\.sqlite"):
+    with pytest.raises(ConfigError, match="store request IDs"):
         async with open_server("ann", Sessions(FileJournal()), **parts):
             pass
