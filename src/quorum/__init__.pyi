@@ -46,14 +46,14 @@ from quorum.machine.state_machine import WithoutResult as WithoutResult
 from quorum.net.memory import MemoryNetwork as MemoryNetwork
 from quorum.net.tcp import TcpLinks as TcpLinks
 from quorum.net.tls import Tls as Tls
-from quorum.objects.commands import NOW as NOW
-from quorum.objects.commands import Moment as Moment
 from quorum.objects.commands import command as command
 from quorum.objects.commands import encode as encode
 from quorum.objects.conversion import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated
+from quorum.objects.running import NOW as NOW
+from quorum.objects.running import Moment as Moment
 from quorum.remote.client import Client as Client
 from quorum.remote.client import Status as Status
 from quorum.remote.client import connect as connect

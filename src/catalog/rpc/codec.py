@@ -25,6 +25,7 @@ from catalog.errors import ProtocolError
 from catalog.rpc.converters import StrictConverter, is_ours, is_plain_class
 from catalog.rpc.unchecked import from_columns, structure_hook
 from quorum.machine.local_errors import raise_if_local
+from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.columns import Columns, Make
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
@@ -137,7 +138,8 @@ def unstructure_request(request: object) -> Any:
     kind = request.__class__
     if is_ours(kind):
         return form_of(kind).plain(request)
-    arrived(request, kind, kind.__name__)
+    with from_other_release():  # a client may write back what it has read
+        arrived(request, kind, kind.__name__)
     return {**form_of(kind).plain(request), SENDER: schema_of(kind).encoded}
 
 

@@ -6,7 +6,6 @@ the number 5, `True` is not 1, a text is not a sequence of characters, and a `Ma
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from types import MappingProxyType
@@ -17,7 +16,7 @@ import cbor2
 from cattrs import BaseConverter
 
 from catalog.limits import EMPTY
-from catalog.rpc.unchecked import structure_hook
+from catalog.rpc.unchecked import structure_hook, with_item_types
 from quorum.machine.result_codec import TUPLE_TAG
 from quorum.objects.cattrs_types import Converter
 from quorumkit.caching import per_type
@@ -72,7 +71,7 @@ def is_plain_class(kind: Any) -> bool:
 
 
 def _is_array(kind: Any) -> bool:
-    return (get_origin(kind) or kind) in (tuple, list, set, frozenset, deque)
+    return (get_origin(kind) or kind) in (tuple, list, set, frozenset)
 
 
 def _is_mapping(kind: Any) -> bool:
@@ -90,7 +89,7 @@ def _array_hook(kind: Any, converter: BaseConverter) -> Callable[[Any, Any], Any
             return tuple(map(converter.structure, value, arguments))
 
         return structure_fixed
-    element = arguments[0]
+    element = with_item_types(arguments[0])
     element_hook = cache(partial(converter.get_structure_hook, element))  # it may refer to `kind`
 
     def hook(value: Any, _: Any) -> Any:

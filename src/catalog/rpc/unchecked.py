@@ -77,7 +77,7 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
             implied = implied_hints(kind)
             for field in attrs.fields(attrs.resolve_types(kind)):
                 if LOCAL not in field.metadata:
-                    type_ = implied.get(field.name, field.type or Any)
+                    type_ = with_item_types(implied.get(field.name, field.type or Any))
                     hooks[field.name] = converter.get_structure_hook(type_), type_
                 defaults.append((field.name, *_default_of(field)))
         value: Any = _new(kind)
@@ -97,6 +97,11 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
         return value
 
     return structure
+
+
+def with_item_types(kind: Any) -> Any:
+    """Spell out a bare `dict` or `list`, whose class does not show that its items are converted."""
+    return dict[Any, Any] if kind is dict else list[Any] if kind is list else kind
 
 
 def _default_of(field: attrs.Attribute[Any]) -> tuple[Any, Callable[[Any], Any] | None]:

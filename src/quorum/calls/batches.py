@@ -226,7 +226,7 @@ class Batches:
         command, batch = call.command, self._open
         is_alone = type(call.request) is not bytes
         size = inf if is_alone else len(call.request) + CALL_OVERHEAD_BYTES
-        moments = command is not None and command.moment is not None
+        moments = command is not None and command.uses_moment
         if (
             batch is not None
             and size <= self._room

@@ -8,8 +8,10 @@ a class does not know is refused, not skipped.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import InitVar
 from datetime import UTC, datetime, time, timedelta, timezone
@@ -32,14 +34,22 @@ from typing import (
     get_args,
     get_origin,
 )
+from zoneinfo import ZoneInfo
 
 import cbor2
 from cattrs import StructureHandlerNotFoundError
+from cattrs.cols import mapping_structure_factory, mapping_unstructure_factory
 from cattrs.errors import CattrsError
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
 from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.everyday_values import (
+    StoredDefaultDict,
+    deque_hooks,
+    dict_hooks,
+    untyped_hooks,
+)
 from quorum.objects.hooks import Hooks
 from quorum.objects.object_graph import field_names, local_fields
 from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
@@ -67,8 +77,17 @@ _RUN_ITEMS: Final = 10_000
 _UNKNOWN_MEMBERS_MAX: Final = 1024
 """The unknown members of enums that are remembered."""
 
-reads_answer: ContextVar[bool] = ContextVar("reads_answer", default=False)
-"""True while an answer is read, in which a newer release may have added members to an enum."""
+_accepts_unknown_members: ContextVar[bool] = ContextVar("accepts_unknown_members", default=False)
+
+
+@contextmanager
+def from_other_release() -> Iterator[None]:
+    """Within the block, accept the members that a newer release has added to an enum."""
+    token = _accepts_unknown_members.set(True)
+    try:
+        yield
+    finally:
+        _accepts_unknown_members.reset(token)
 
 
 class Converter(Cbor2Converter):
@@ -79,17 +98,20 @@ class Converter(Cbor2Converter):
             detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
         )
         configure_converter(self)
-        self.register_structure_hook_func(_is_variable, lambda value, _: value)
-        self.register_unstructure_hook_func(_is_variable, self.unstructure)
+        untyped = untyped_hooks(cache(self._hooks), self.unstructure)
+        self._register(_is_untyped, lambda _: untyped)
+        self._register(_is_untyped_list, lambda _: _list_hooks(untyped))
         self.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
+        self._register(_is_dict, self._dict_hooks)
+        self._register(_is_deque, self._deque_hooks)
         self.register_unstructure_hook_func(
-            lambda kind: kind is tuple, lambda value: UntypedTuple(map(self.unstructure, value))
+            lambda kind: kind is tuple, lambda value: UntypedTuple(map(untyped.plain, value))
         )
+        self.register_structure_hook_func(_is_untyped_tuple, lambda it, _: tuple(untyped.typed(it)))
         self.register_unstructure_hook(datetime, _plain_datetime)
         self.register_structure_hook(datetime, _typed_datetime)
         for scalar in (int, float, str, bytes, Enum):
             self.register_structure_hook(scalar, self._typed_scalar)
-        self.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
         self.register_structure_hook(NoneType, _none)
         self._register(lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
         self._register(is_field_type, lambda kind: field_type_hooks(kind, self._hooks))
@@ -196,6 +218,21 @@ class Converter(Cbor2Converter):
         hooks = cache(lambda: self._hooks(meaning_of(kind)))  # it may refer to itself
         return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
 
+    def _dict_hooks(self, kind: Any) -> Hooks:
+        key, value = get_args(kind) or (Any, Any)
+        ordinary = GenericAlias(dict, (key, value))
+        write: Any = _plain_dict if _has_unhashable_keys(ordinary) else mapping_unstructure_factory
+        read = mapping_structure_factory(ordinary, self, detailed_validation=False)
+        items = Hooks(write(ordinary, self), lambda plain: read(plain, ordinary))
+        if _is_untyped(key) and _is_untyped(value):  # cattrs would not look at the values
+            typed = self._hooks(Any).typed
+            items = items._replace(typed=lambda it: {k: typed(v) for k, v in it.items()})
+        is_implied = get_origin(kind) is defaultdict and not _is_untyped(value)
+        return dict_hooks(items, cache(lambda: self._hooks(value)), value if is_implied else None)
+
+    def _deque_hooks(self, kind: Any) -> Hooks:
+        return deque_hooks(self._hooks(GenericAlias(list, get_args(kind) or (Any,))))
+
     def _named_tuple_hooks(self, kind: Any) -> Hooks:
         items = GenericAlias(tuple, tuple(map(field_hints(kind).get, kind._fields)))
         hooks = cache(lambda: self._hooks(items))  # it may refer to itself
@@ -268,7 +305,7 @@ def _choice(plain: Any, kind: Any) -> Any:
     try:
         return _CHOICES.structure(plain, kind)
     except (ValueError, KeyError, CattrsError) as error:
-        if not reads_answer.get():
+        if not _accepts_unknown_members.get():
             raise ValueError(f"{plain!r:.100} is no member of {kind}") from error
     return _unknown_member(kind, plain) if isinstance(kind, EnumType) else plain
 
@@ -314,7 +351,12 @@ def _plain_dict(kind: Any, converter: Any) -> Callable[[Mapping[Any, Any]], dict
 
 
 def _plain_datetime(moment: datetime) -> float | str:
-    """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name."""
+    """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name.
+
+    The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`.
+    """
+    if isinstance(moment.tzinfo, ZoneInfo):
+        return f"{moment.isoformat()} [{moment.tzinfo.key}]{moment.fold}"
     if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
@@ -325,8 +367,21 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
         return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
+    if zone := re.fullmatch(r"\[(.+)]([01])", name):
+        return moment.replace(tzinfo=ZoneInfo(zone[1]), fold=int(zone[2]))
     offset = moment.utcoffset()
     return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
+
+
+def _plain_time(value: time) -> tuple[Any, ...]:
+    zone = (value.tzinfo.key,) if isinstance(value.tzinfo, ZoneInfo) else ()
+    return value.isoformat(), value.fold, *zone
+
+
+def _typed_time(plain: Any) -> time:
+    text, fold, *zone = plain
+    value = time.fromisoformat(text).replace(fold=fold)
+    return value.replace(tzinfo=ZoneInfo(*zone)) if zone else value
 
 
 def _none(value: Any, _kind: Any) -> None:
@@ -338,8 +393,28 @@ def _is_literal(kind: Any) -> bool:
     return get_origin(kind) is Literal
 
 
-def _is_variable(kind: Any) -> bool:
-    return isinstance(kind, TypeVar)
+def _is_untyped(kind: Any) -> bool:
+    return kind is Any or kind is object or isinstance(kind, TypeVar)
+
+
+def _is_untyped_list(kind: Any) -> bool:
+    return (get_origin(kind) or kind) is list and all(map(_is_untyped, get_args(kind)))
+
+
+def _is_untyped_tuple(kind: Any) -> bool:
+    return kind is tuple or kind == tuple[Any, ...]
+
+
+def _list_hooks(item: Hooks) -> Hooks:
+    return Hooks(lambda value: list(map(item.plain, value)), lambda it: list(map(item.typed, it)))
+
+
+def _is_dict(kind: Any) -> bool:
+    return (get_origin(kind) or kind) in (dict, defaultdict, StoredDefaultDict)
+
+
+def _is_deque(kind: Any) -> bool:
+    return (get_origin(kind) or kind) is deque
 
 
 def _plain_decimal(value: Any) -> Any:
@@ -367,10 +442,7 @@ _STANDARD_TYPES: Final[dict[type, Hooks]] = {
         lambda value: (value.days, value.seconds, value.microseconds),
         lambda plain: timedelta(*plain),
     ),
-    time: Hooks(
-        lambda value: (value.isoformat(), value.fold),
-        lambda plain: time.fromisoformat(plain[0]).replace(fold=plain[1]),
-    ),
+    time: Hooks(_plain_time, _typed_time),
     complex: Hooks(lambda value: (value.real, value.imag), lambda plain: complex(*plain)),
     Fraction: Hooks(lambda value: value.as_integer_ratio(), lambda plain: Fraction(*plain)),
     re.Pattern: Hooks(lambda it: (it.pattern, int(it.flags)), lambda plain: re.compile(*plain)),

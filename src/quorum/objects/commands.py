@@ -13,7 +13,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
-from functools import cached_property
+from functools import cached_property, wraps
 from typing import (
     Any,
     Concatenate,
@@ -21,25 +21,25 @@ from typing import (
     ParamSpec,
     TypeAlias,
     TypeVar,
+    cast,
     get_type_hints,
     overload,
 )
 
-import attrs
 import cbor2
 
-from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.active_schema import UNTIL_ALL
+from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
 from quorum.objects.records import filled
+from quorum.objects.running import NOW, RUNNING, Moment, is_served
 from quorum.objects.schema import Schema
 from quorum.objects.shared_objects import share, shared_places
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
-from quorumkit.functions import is_deferred
+from quorumkit.functions import is_deferred, signature_of
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -58,50 +58,24 @@ _SHARED: Final = ""
 _MARK: Final = "__quorum_command__"
 
 
-@attrs.frozen
-class Moment:
-    """The log position and time of a command.
-
-    It is the same on every replica. A parameter of this type is injected when the command is
-    applied:
-
-        def acquire(self, owner: str, at: Moment = NOW) -> int: ...
-
-    The default satisfies type checkers, and tests that call the method themselves.
-    """
-
-    index: Index = 0
-    """The log index of the command, which is unique and increasing: two commands that take a
-    `Moment` never share an entry."""
-    time: float = 0.0
-    """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
-    there is no leader."""
-    version: int = 1
-    """The state machine version that the cluster uses."""
-
-
-NOW: Final = Moment()
-"""The default value for `Moment` parameters."""
-
-
 class NotUpgraded(ValueError):
-    """A call needs a higher version than the cluster uses, as far as this server knows."""
+    """A call uses something that the active release lacks, as far as this server knows."""
 
 
 class CommandMethod:
     """The metadata and serializers of a method that is marked with `@command`."""
 
-    def __init__(
-        self, method: Callable[..., Any], name: str, since: int, added: Mapping[str, int], last: int
-    ) -> None:
-        self.method, self.name, self.since, self.added = method, name, since, added
-        self.version = max(since, last, *added.values())
-        """The lowest state machine version that fully supports this command."""
+    def __init__(self, method: Callable[..., Any], name: str, version: int = 1) -> None:
+        self.method, self.name = method, name
+        self.version = version
+        """The highest version that the declaration names, as a class of release 0.3 may."""
+        self.may_call_with_moment = False
+        """True if it may call another command that takes a `Moment`."""
         self._held: Mapping[Any, Any] = {}
 
     def of(self, held: Mapping[Any, Any]) -> CommandMethod:
-        """Return this command with the type variables of its generic class bound."""
-        command = CommandMethod(self.method, self.name, self.since, self.added, self.version)
+        """Return a copy of this command, with the type variables of its generic class bound."""
+        command = CommandMethod(self.method, self.name, self.version)
         command._held = held
         return command
 
@@ -124,6 +98,27 @@ class CommandMethod:
     def moment(self) -> str | None:
         """The name of the `Moment` parameter, if there is one."""
         return next((name for name, kind in self._hints.items() if kind is Moment), None)
+
+    @property
+    def uses_moment(self) -> bool:
+        """True if a call may see its log index, so that it cannot share that with another one."""
+        return self.may_call_with_moment or self.moment is not None
+
+    @cached_property
+    def _moment_position(self) -> int:
+        """The position of the `Moment` among the parameters that follow `self`."""
+        return list(inspect.signature(self.method).parameters).index(self.moment or "") - 1
+
+    def call_within(self, moment: Moment, target: Any, args: Any, kwargs: dict[str, Any]) -> Any:
+        """Call the method within the command of this moment, and pass the moment on."""
+        if (name := self.moment) is not None:
+            position = self._moment_position
+            if position >= len(args):
+                if kwargs.get(name, NOW) is NOW:
+                    kwargs[name] = moment
+            elif args[position] is NOW:
+                args = (*args[:position], moment, *args[position + 1 :])
+        return self.method(target, *args, **kwargs)
 
     @cached_property
     def _signature(self) -> inspect.Signature:
@@ -189,18 +184,17 @@ class CommandMethod:
 
     # The caller's side.
 
-    def encode(
-        self, path: Path, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> bytes:
-        """Encode a call with these arguments, for a cluster at this version."""
-        return cbor2.dumps([self.name_at(path), self.plain_arguments(version, args, kwargs)])
+    def encode(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Encode a call with these arguments, in the schema of this release."""
+        return cbor2.dumps([self.name_at(path), self.plain_arguments(args, kwargs)])
 
     def encode_request(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Encode a client's call, with the schema that a server of an older release needs.
 
         A fourth value says that the client lacks type arguments; see `check_untyped_client`.
         """
-        plain = self.plain_arguments(self.version, args, kwargs)
+        with from_other_release():  # the client may write back what it has read
+            plain = self.plain_arguments(args, kwargs)
         call = [self.name_at(path), plain, self.arguments_schema.encoded]
         return cbor2.dumps([*call, True] if self._result_variables - self._held.keys() else call)
 
@@ -208,18 +202,9 @@ class CommandMethod:
         """Return the name in the log, if this is a command of the part at this path."""
         return ".".join((*path, self.name))
 
-    def plain_arguments(
-        self, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> dict[str, Any]:
-        """Check and convert the arguments of a call, for a cluster at this version."""
-        if version < self.since:
-            raise NotUpgraded(_too_new(str(self), self.since, version))
-        arguments = self._bind(args, kwargs)
-        for name, since in self.added.items():
-            default = self._signature.parameters[name].default
-            if version < since and arguments.pop(name) != default:
-                raise NotUpgraded(_too_new(f"`{name}` of {self}", since, version))
-        return self._pack(arguments)
+    def plain_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Check and convert the arguments of a call."""
+        return self._pack(self._bind(args, kwargs))
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return all arguments by name, with their defaults."""
@@ -327,7 +312,7 @@ class CommandMethod:
             raise TypeError(f"it needs {sorted(self._required)}")
         forms = self._forms
         typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
-        for name in self.added.keys() - typed.keys() if self.added else ():
+        for name in forms.keys() - typed.keys():
             typed[name] = deepcopy(self._signature.parameters[name].default)  # it may be stored
         if _SHARED in plain:
             share(typed, plain[_SHARED])
@@ -354,10 +339,6 @@ class CommandMethod:
         return plain
 
 
-def _too_new(what: str, since: int, version: int) -> str:
-    return f"{what} was added in version {since}, the cluster uses version {version}; {UNTIL_ALL}"
-
-
 @overload
 def command(method: F, /) -> F: ...
 @overload
@@ -377,18 +358,18 @@ def command(
     added: Mapping[str, int] | None = None,
     changed: int = 1,
 ) -> F | Callable[[F], F]:
-    """Mark a method as a command. The method is not wrapped, so tests can call it directly.
+    """Mark a method as a command, which `do` applies on every server.
+
+    Tests can call the method directly on an object of their own, and so can other commands. On an
+    object that a server holds, a direct call raises `TypeError`. Other decorators may stand above
+    or below this one, if they use `functools.wraps`.
 
     Args:
         method: the method, if the decorator is used without arguments.
-        name: the command's name in the log. After renaming a method, give its old name.
-        since: the version that added the command. It is refused until the cluster uses that
-            version.
-        added: the version that added each later argument. Until the cluster uses that version, only
-            the argument's default is accepted. Older entries use the default too, so never change
-            it.
-        changed: the newest version that changed the method's behaviour. The method must then choose
-            by `Moment.version`.
+        name: the command's name in the log. Give the old name to rename a method that servers or
+            clients of the old release still call.
+        since, added, changed: only for classes that were written for quorumkit 0.3. The highest of
+            these numbers counts as the version of the class, like that of a `@migration`.
 
     Raises:
         TypeError: it is async or a generator, or its arguments cannot be passed by name.
@@ -401,27 +382,35 @@ def command(
                 f"{method.__qualname__} cannot be a command: commands must be synchronous. Do the "
                 "slow work first, then pass its result to a command"
             )
-        parameters = inspect.signature(method).parameters
+        parameters = signature_of(method).parameters
         if not {each.kind for each in parameters.values()} <= _NAMED:
             raise TypeError(
                 f"{method.__qualname__} cannot be a command: arguments are passed by name, so "
                 "*args, **kwargs and positional-only parameters are not supported: take a list, "
                 "or a dict"
             )
-        for argument in added or {}:
-            if (
-                argument not in parameters
-                or parameters[argument].default is inspect.Parameter.empty
-            ):
-                raise TypeError(
-                    f"{method.__qualname__} needs an argument `{argument}` with a default: "
-                    "commands that were logged before the argument was added use that default"
-                )
-        marked = CommandMethod(method, name or method.__name__, since, added or {}, changed)
-        method.__dict__[_MARK] = marked
-        return method
+        version = max(since, changed, *(added or {}).values())
+        return cast("F", _guarded(CommandMethod(method, name or method.__name__, version)))
 
     return mark if method is None else mark(method)
+
+
+def _guarded(known: CommandMethod) -> Callable[..., Any]:
+    """Return the function that the class has in place of the method of a command."""
+    known.method.__dict__[_MARK] = known  # `wraps` copies it, also that of an outer decorator
+
+    @wraps(known.method)
+    def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if (running := RUNNING.get()) is not None:
+            return known.call_within(running.moment, self, args, kwargs)
+        if is_served(self):
+            raise TypeError(
+                f"{known} was called directly on an object that a server holds, so the other "
+                f"servers would never see the change: write `replica.do({known}, ...)`"
+            )
+        return known.method(self, *args, **kwargs)
+
+    return guarded
 
 
 def marked(method: object) -> CommandMethod | None:
@@ -442,4 +431,4 @@ def command_of(method: Callable[..., Any]) -> CommandMethod:
 def encode(method: Callable[Concatenate[Any, P], Any], *args: P.args, **kwargs: P.kwargs) -> bytes:
     """Encode a call for `Replicated`, as a payload for `Server.propose` or the simulator."""
     known = command_of(method)
-    return known.encode((), known.version, args, kwargs)
+    return known.encode((), args, kwargs)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 
-from quorum.objects.commands import NOW, Moment, command
+from quorum.objects.commands import command
+from quorum.objects.running import NOW, Moment
 
 
 class Expiring(ABC):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from quorumkit.functions import is_deferred
+from quorumkit.functions import is_deferred, signature_of
 
 F = TypeVar("F", bound=Callable[[Any], None])
 
@@ -37,7 +37,7 @@ def migration(version: int) -> Callable[[F], F]:
         raise TypeError("a migration needs a version of at least 2: write `@migration(2)`")
 
     def mark(method: F) -> F:
-        if is_deferred(method) or len(inspect.signature(method).parameters) != 1:
+        if is_deferred(method) or len(signature_of(method).parameters) != 1:
             raise TypeError(
                 f"{method.__qualname__} cannot be a migration: it must be synchronous, have no "
                 "`yield`, and take no argument but `self`"

@@ -7,6 +7,7 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, time, timedelta, tzinfo
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property
 from itertools import chain, islice, repeat
 from operator import methodcaller
@@ -160,7 +161,7 @@ def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
     if kind is not copy.__class__ and not _stands_for(value, copy):
         return "", f"{_changed(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
     parts = _pairs(value, copy)
-    if not _behave_alike(value, copy) or (parts is None and not _equal(value, copy)):
+    if not _behave_alike(value, copy, depth_max) or (parts is None and not _equal(value, copy)):
         return "", _changed(value, copy)
     for key, one, other in parts or ():
         if found := difference(one, other, depth_max - 1):
@@ -174,11 +175,13 @@ def _changed(value: object, copy: object) -> str:
 
 
 def _stands_for(value: object, copy: object) -> bool:
-    """Return whether a copy may have another class, like the plain scalar for a token."""
+    """Return whether a copy may have another class, like the plain text for a `StrEnum`."""
     kind = type(copy)
     if kind is MappingProxyType:  # how `catalog` reads a `Mapping`
-        return type(value) is dict
-    return kind in SCALARS and isinstance(value, kind) and value.__reduce_ex__(4)[0] is kind
+        return type(value) is dict or isinstance(value, defaultdict)
+    if kind in SCALARS and isinstance(value, kind):
+        return isinstance(value, Enum) or value.__reduce_ex__(4)[0] is kind
+    return type(value) is defaultdict and isinstance(copy, defaultdict)
 
 
 def _pairs(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
@@ -223,11 +226,14 @@ def _equal(value: Any, copy: Any) -> bool:
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 
 
-def _behave_alike(value: Any, copy: Any) -> bool:
+def _behave_alike(value: Any, copy: Any, depth_max: int) -> bool:
     if isinstance(value, deque):
         return bool(value.maxlen == copy.maxlen)
-    if isinstance(value, defaultdict):
-        return value.default_factory is copy.default_factory
+    if isinstance(value, defaultdict) and isinstance(copy, defaultdict):
+        one, other = value.default_factory, copy.default_factory
+        if one is None or other is None or one is other:
+            return one is other
+        return difference(one(), other(), depth_max - 1) is None
     if value.__class__ in CUSTOM_TYPES and value.__class__.__eq__ is not object.__eq__:
         return (value == copy) is not False  # arrays compare item by item
     return True

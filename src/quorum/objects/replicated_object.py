@@ -28,12 +28,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from contextvars import Context
 from copy import deepcopy
 from functools import cached_property, partial
 from math import inf
 from operator import attrgetter
-from typing import Any, Generic, TypeVar, get_args, get_origin
+from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 import cbor2
 
@@ -54,17 +53,18 @@ from quorum.objects.batch_format import split_calls
 from quorum.objects.commands import (
     ARGUMENT_DEPTH_MAX,
     CommandMethod,
-    Moment,
     NotUpgraded,
     Path,
     command_of,
     marked,
 )
+from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
+from quorum.objects.inner_calls import may_call_with_moment
 from quorum.objects.migrations import migrations_of, source_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
-from quorum.objects.running import Running, context_of
+from quorum.objects.running import IN_QUERY, NOW, Moment, Running, context_of
 from quorum.objects.translation import Untranslatable
 from quorum.objects.tuples import dumps_with_tuples
 
@@ -76,6 +76,15 @@ INLINE_VALUES_MAX = 4000
 
 _ENVELOPE_DEPTH = 8
 """Levels that the encoding of a call may add to those of its arguments."""
+
+
+class _Found(NamedTuple):
+    """A command of the object, or of one of its parts."""
+
+    path: Path
+    command: CommandMethod
+    attribute: str
+    """The name under which the class has the method, with all its decorators."""
 
 
 class Replicated(StateMachine, Generic[S]):
@@ -94,8 +103,10 @@ class Replicated(StateMachine, Generic[S]):
                 f"{state!r:.100} has no fields to make a snapshot of: give an object "
                 f"of an attrs class, a dataclass or a pydantic model"
             )
+        protect_defaultdicts(fields)
         self.state: S = state
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
+        self._initial = state
         self.state_type = _generic_class(state)
         """The object's class with its type arguments, which a restored object does not know."""
         self.active = 1
@@ -111,7 +122,7 @@ class Replicated(StateMachine, Generic[S]):
                 f"{type(state).__name__} has no commands: mark methods with `@command`"
             )
         schemas = {}
-        for name, (_, command) in self._commands.items():
+        for name, (_, command, _) in self._commands.items():
             command.check()
             schemas[name] = command.arguments_schema
             schemas[result_key(name)] = command.result_schema
@@ -124,7 +135,7 @@ class Replicated(StateMachine, Generic[S]):
         sources = [source_of(method) for _, _, method in self.migrations]
         self.release = release_of(self.schemas, sources or None)
         self.version = max(
-            [command.version for _, command in self._commands.values()]
+            [found.command.version for found in self._commands.values()]
             + [version for version, _, _ in self.migrations]
         )
 
@@ -135,7 +146,7 @@ class Replicated(StateMachine, Generic[S]):
 
         While `schema` is None, that is true only if this machine is up to date.
         """
-        name, plain = command.name_at(path), command.plain_arguments(self.active, args, kwargs)
+        name, plain = command.name_at(path), command.plain_arguments(args, kwargs)
         schema = self.schema  # the machine's thread may change it
         if schema is None:
             first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
@@ -156,7 +167,16 @@ class Replicated(StateMachine, Generic[S]):
 
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
-        return question(self.state)
+        token = IN_QUERY.set(True)
+        try:
+            return question(self.state)
+        finally:
+            IN_QUERY.reset(token)
+
+    def holds(self, target: object) -> bool:
+        """Return whether this is the object or one of its parts, now or before a snapshot."""
+        states = (self.state, self._initial)
+        return any(part_of(state, path) is target for state in states for path in self.paths)
 
     def attach(self, replica: Any, start: Callable[..., None]) -> None:
         """Learn of the `Replica` that serves this machine. `start` runs a task beside it."""
@@ -171,7 +191,7 @@ class Replicated(StateMachine, Generic[S]):
 
         """
         wanted = command_of(method)
-        _, found = self._commands.get(".".join((*path, wanted.name)), (path, None))
+        _, found, _ = self._commands.get(".".join((*path, wanted.name)), (path, None, ""))
         kind = type(part_of(self.state, path))
         if found is None or not (found.method is wanted.method or _inherits(kind, wanted)):
             raise TypeError(
@@ -185,7 +205,7 @@ class Replicated(StateMachine, Generic[S]):
         if name not in self._commands:
             kind = type(self.state).__name__
             raise TypeError(f"{kind} has no command {name!r:.100}")
-        return self._commands[name]
+        return self._commands[name][:2]
 
     @property
     def command_names(self) -> set[str]:
@@ -195,12 +215,12 @@ class Replicated(StateMachine, Generic[S]):
     @cached_property
     def paths(self) -> list[Path]:
         """The paths of the object itself and of all its parts that have commands."""
-        return sorted({(), *(path for path, _ in self._commands.values())})
+        return sorted({(), *(found.path for found in self._commands.values())})
 
     @property
     def uses_moments(self) -> bool:
         """True if a command takes a `Moment`, so that the state may depend on the time."""
-        return any(command.moment is not None for _, command in self._commands.values())
+        return any(found.command.uses_moment for found in self._commands.values())
 
     @property
     def is_active(self) -> bool:
@@ -242,7 +262,7 @@ class Replicated(StateMachine, Generic[S]):
     def _migrate(self, state: S, version: int) -> None:
         for due, path, method in self.migrations:
             if due == version:
-                Context().run(method, part_of(state, path))
+                context_of(Running(Moment(version=version))).run(method, part_of(state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Call `_after_recovery(at)` of the object and of all objects in it.
@@ -250,9 +270,10 @@ class Replicated(StateMachine, Generic[S]):
         That may change a part which the release of the backup did not have. The new cluster then
         records a schema of its own, as after a bootstrap.
         """
+        moment = Moment(index, stamp / 1000, self.active)
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
-                Context().run(method, Moment(index, stamp / 1000, self.active))
+                context_of(Running(moment)).run(method, moment)
         try:
             self._snapshots.translated(self.state, self.schema, strict=True)
         except Untranslatable:
@@ -361,7 +382,7 @@ class Replicated(StateMachine, Generic[S]):
                 f"here. If the method was "
                 f"renamed, keep its name in the log: `@command(name={name!r})`"
             )
-        path, command = known
+        path, command, attribute = known
         try:
             arguments = command.arguments(plain if schema is None else schema.read(name, plain))
         except Exception as error:
@@ -372,12 +393,13 @@ class Replicated(StateMachine, Generic[S]):
                 f"release, install it here. "
                 f"Else keep their names and types, and give new ones a default"
             ) from error
+        moment = Moment(index, stamp / 1000, self.active) if command.uses_moment else NOW
         if command.moment is not None:
-            arguments[command.moment] = Moment(index, stamp / 1000, self.active)
+            arguments[command.moment] = moment
         encode_result = partial(self._encode_result, name, command)
-        context = context_of(Running(len(payload), encode_result))
+        context = context_of(Running(moment, len(payload), encode_result))
         try:
-            result = context.run(command.method, part_of(self.state, path), **arguments)
+            result = context.run(getattr(part_of(self.state, path), attribute), **arguments)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
             return failure_of(error)
         return encode_result(result)
@@ -406,26 +428,32 @@ def _generic_class(state: object) -> Any:
     return getattr(state, "__orig_class__", type(state))
 
 
-def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Path, CommandMethod]]:
+def _commands(state: object, path: Path, annotation: Any) -> dict[str, _Found]:
     """All commands of an object and its parts, by their names in the log."""
-    found: dict[str, tuple[Path, CommandMethod]] = {}
+    found: dict[str, _Found] = {}
     kind: Any = type(state)
     held: dict[Any, Any] = {}
     if get_origin(annotation) is kind:
         held = dict(zip(kind.__parameters__, get_args(annotation), strict=True))
-    for attribute in dir(kind):
-        command = marked(getattr(kind, attribute, None))
-        if command is not None:
-            name = ".".join((*path, command.name))
-            if name in found:
-                raise ConfigError(f"{found[name][1]} and {command} are both called {name!r}")
-            own = held and attribute in vars(kind)  # a base class has its own type variables
-            found[name] = (path, command.of(held) if own else command)
+    for attribute, command in _marked_methods(kind).items():
+        name = ".".join((*path, command.name))
+        if name in found:
+            raise ConfigError(f"{found[name].command} and {command} are both called {name!r}")
+        own = held if attribute in vars(kind) else {}  # a base class has its own type variables
+        reaches_moment = may_call_with_moment(command.method, annotation if held else kind)
+        bound = command.of(own) if own or reaches_moment else command
+        bound.may_call_with_moment = reaches_moment
+        found[name] = _Found(path, bound, attribute)
     for name, hint in field_types(state).items():
         part = getattr(state, name)
         if _has_fields(part):
             found |= _commands(part, (*path, name), hint)
     return found
+
+
+def _marked_methods(kind: type) -> dict[str, CommandMethod]:
+    """Return the commands of a class, by the names of their methods."""
+    return {name: found for name in dir(kind) if (found := marked(getattr(kind, name, None)))}
 
 
 def _migrations(state: Any, path: Path) -> Iterator[tuple[int, Path, Callable[[Any], None]]]:

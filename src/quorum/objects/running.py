@@ -1,22 +1,64 @@
-"""Tells a running command how large its encodings are, so that it can keep a limit in bytes."""
+"""Tells the code of a replicated object whether a command or a query is running.
+
+A command that another command calls takes its `Moment` from here. A command that is called outside
+of any, on an object that a server holds, is refused: its change would be in no log.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from quorum.core.messages import Index
+
+
+@attrs.frozen
+class Moment:
+    """The log position and time of a command.
+
+    It is the same on every replica. A parameter of this type is filled in when the command is
+    applied, and also when another command calls it:
+
+        def acquire(self, owner: str, at: Moment = NOW) -> int: ...
+
+    The default satisfies type checkers, and tests that call the method themselves.
+    """
+
+    index: Index = 0
+    """The log index of the command, which is unique and increasing: two calls that can reach a
+    `Moment` never share an entry."""
+    time: float = 0.0
+    """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
+    there is no leader."""
+    version: int = 1
+    """The version that the cluster uses, which is that of the last `@migration` that has run."""
+
+
+NOW: Final = Moment()
+"""The default value for `Moment` parameters."""
 
 
 class Running(NamedTuple):
     """The command that is being applied. Its sizes are equal on all servers, in any release."""
 
-    call_bytes: int
+    moment: Moment
+    call_bytes: int = 0
     """The size of the call in the log."""
-    encode_result: Callable[[Any], object]
+    encode_result: Callable[[Any], object] = lambda _result: None
     """Returns the bytes of a result in the active schema; anything else if it is no result."""
 
 
 RUNNING: ContextVar[Running | None] = ContextVar("running", default=None)
+
+IN_QUERY: ContextVar[bool] = ContextVar("in_query", default=False)
+"""True while a query reads the object, which it must not change."""
+
+_SERVERS: Final[list[Callable[[object], bool]]] = []
+"""For each server in this process, a function that recognizes its object and the parts of that."""
 
 
 def context_of(running: Running) -> Context:
@@ -24,3 +66,18 @@ def context_of(running: Running) -> Context:
     context = Context()
     context.run(RUNNING.set, running)
     return context
+
+
+@contextmanager
+def serving(holds: Callable[[object], bool]) -> Iterator[None]:
+    """Within the block, refuse direct calls of commands on the objects that `holds` recognizes."""
+    _SERVERS.append(holds)
+    try:
+        yield
+    finally:
+        _SERVERS.remove(holds)
+
+
+def is_served(target: object) -> bool:
+    """Return whether a server in this process holds this object."""
+    return any(holds(target) for holds in tuple(_SERVERS))  # other threads start and stop servers

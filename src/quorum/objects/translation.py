@@ -13,7 +13,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import cbor2
 
-from quorum.objects.cattrs_types import reads_answer
+from quorum.objects.cattrs_types import from_other_release
+from quorum.objects.everyday_values import DEFAULTDICT, DEQUE, label_of
 from quorum.objects.pydantic_models import GIVEN
 from quorum.objects.records import as_key
 from quorum.objects.schema import Field, Node, Schema, Type
@@ -91,6 +92,8 @@ class Translator:
     def _translate(self, value: Any, source: Type, target: Type) -> Any:
         if self._is_unchanged(source, target):
             return value
+        if label_of(value) in (DEQUE, DEFAULTDICT):
+            return self._labelled(value, source, target)
         ours = _match(self._source, source, value) or _UNKNOWN
         theirs = _match(self._target, target, value)
         if theirs is None:
@@ -115,6 +118,16 @@ class Translator:
                 return dict(zip(keys, values, strict=True))
             case _:
                 return value
+
+    def _labelled(self, value: Mapping[str, Any], source: Type, target: Type) -> dict[str, Any]:
+        """Translate a `deque` with its `maxlen`, or a `defaultdict` with its default value."""
+        ((label, (option, items)),) = value.items()
+        if label == DEFAULTDICT:
+            ours = _match(self._source, source, items) or _UNKNOWN
+            theirs = _match(self._target, target, items) or _UNKNOWN
+            if theirs.kind == "dict":
+                option = self._translate(option, (*ours.parts, (), ())[1], theirs.parts[1])
+        return {label: [option, self._translate(items, source, target)]}
 
     def _record(self, value: Mapping[str, Any], ours: Node, theirs: Node) -> dict[str, Any]:
         translated = dict.fromkeys(name for name in theirs.fields if name in value)  # their order
@@ -222,11 +235,8 @@ def read_answer(plain: Any, typed: Callable[[Any], T], schema: Callable[[], Sche
     """
     with suppress(Exception):  # the second attempt raises it again
         return typed(plain)
-    token = reads_answer.set(True)
-    try:
+    with from_other_release():
         return typed(Translator(None, schema()).translate(plain))
-    finally:
-        reads_answer.reset(token)
 
 
 def read_request(plain: Any, sender: bytes, own: Schema) -> Any:

@@ -28,7 +28,7 @@ def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod
     annotation = root
     for name in path:
         annotation = annotation and get_type_hints(get_origin(annotation) or annotation).get(name)
-    known = marked(method) or CommandMethod(method, method.__name__, 1, {}, 1)
+    known = marked(method) or CommandMethod(method, method.__name__)
     generic = get_origin(annotation)
     if generic is None or method.__name__ not in vars(generic):
         return known

@@ -231,7 +231,7 @@ class Service:
                 own = encode_at_once(machine, path, command, args, kwargs)
             except (TypeError, ValueError):
                 continue
-            takes_moment = command.moment is not None
+            takes_moment = command.uses_moment
             if own and len(own) <= room and moments + takes_moment <= MOMENTS_MAX:
                 encoded[position] = own
                 room, moments = room - len(own), moments + takes_moment

@@ -33,6 +33,7 @@ from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
 from quorum.objects.object_graph import SCALARS, field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
+from quorum.objects.running import serving
 from quorum.pending.futures import differs
 from quorum.remote.service import accept_clients
 from quorum.replica.expiry import expire_while_leading
@@ -378,7 +379,8 @@ async def open_replica(
             nursery.start_soon(_expire, Replica(session, path))
         if isinstance(links, TcpLinks):
             accept_clients(server, links, machine)
-        yield Replica(session)
+        with serving(machine.holds):
+            yield Replica(session)
 
 
 async def _expire(part: Replica[Expiring]) -> None:

@@ -121,12 +121,6 @@ def _unsafe_changes(old: Replicated[Any], new: Replicated[Any]) -> Iterator[str]
 def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> Iterator[str]:
     if name not in old.command_names:
         return
-    _, command = new.find_by_name(name)
-    _, former = old.find_by_name(name)
-    if command.since != former.since or not former.added.items() <= command.added.items():
-        yield f"the command `{name}` has other versions in `since` or `added`: keep them"
-    for argument in sorted((command.added.keys() - former.added.keys()) & former.parameters):
-        yield f"`{argument}` of `{name}` is not new: remove it from `added`"
     yield from _unsafe_types(old, new, name, f"the arguments of `{name}`")
     yield from _unsafe_types(old, new, result_key(name), f"the result of `{name}`")
 

@@ -176,7 +176,7 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
             (New.add, NewJob("a", priority=5)),
         ),
         ("`job.kind` = 'slow'", (New.add, NewJob("a", NewKind.SLOW))),
-        ("`times` of New.add was added", (New.add, NewJob("a"), 2)),
+        ("`times` = 2 for New.add is new", (New.add, NewJob("a"), 2)),
         ("New.undeclared is new", (New.undeclared,)),
     ):
         with pytest.raises(ValueError, match=words):

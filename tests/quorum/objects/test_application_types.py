@@ -246,7 +246,7 @@ def secretive():
         (UUID, str(ID)),
         (Decimal, 0.1),
         (time, time(1, tzinfo=Zone())),
-        (Any, timedelta(1)),
+        (Any, Fee(1)),
         (Deposit | Withdraw, Fee(1)),
         (Cat, Dog()),
         (Secretive, secretive()),

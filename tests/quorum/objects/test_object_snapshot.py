@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from datetime import UTC, datetime, timedelta, timezone
 from functools import reduce
+from itertools import count
 from typing import Any
 
 import cbor2
@@ -52,9 +53,8 @@ class Shop:
 
 
 UNSUPPORTED = [
-    ("recent", deque([1], maxlen=3)),
     ("opened", NOON.replace(fold=1)),
-    ("stock", defaultdict(int)),
+    ("stock", defaultdict(count().__next__)),
     ("stock", {"tea": 1.5}),
     ("anything", nested(250)),
     ("anything", nested(450)),
@@ -97,7 +97,7 @@ def test_an_argument_that_no_snapshot_could_hold_is_rejected():
     with pytest.raises(TypeError, match=r"`value.* is nested too deeply"):
         encode(Shop.store, nested(ARGUMENT_DEPTH_MAX + 1))
     with pytest.raises(TypeError, match="`recent` would arrive"):
-        encode(Shop.remember, deque(maxlen=3))
+        encode(Shop.remember, [1])  # type: ignore[arg-type]
 
 
 async def test_a_state_that_grows_too_deep_keeps_its_log(autojump_clock):

@@ -155,23 +155,17 @@ def collect(self: object, *items: int) -> None:
     """Take arguments that have no names."""
 
 
-def pay(self: object, amount: int) -> None:
-    """Take an argument that has no default."""
-
-
 @pytest.mark.parametrize(
-    ("method", "added", "words"),
+    ("method", "words"),
     [
-        (fetch, {}, "fetch cannot be a command: commands must be"),
-        (collect, {}, "collect cannot be a command: arguments are passed"),
-        (pay, {"amount": 2}, "pay needs an argument `amount` with a default"),
-        (pay, {"amuont": 2}, "pay needs an argument `amuont` with a default"),
+        (fetch, "fetch cannot be a command: commands must be"),
+        (collect, "collect cannot be a command: arguments are passed"),
     ],
 )
-def test_the_decorator_refuses_unsuitable_methods(method, added, words):
+def test_the_decorator_refuses_unsuitable_methods(method, words):
     """The error explains which methods can be commands."""
     with pytest.raises(TypeError, match=words):
-        command(added=added)(method)
+        command(method)
 
 
 @define
@@ -298,20 +292,22 @@ def test_a_new_command_is_refused_until_the_cluster_is_upgraded():
     """Until the upgrade callers get an error with advice, and older servers never see it."""
     known, fresh = command_of(NewAccount.deposit), command_of(NewAccount.close)
     old = Replicated(Account())
-    (result,) = old.apply(log(known.encode((), 1, (5,), {})))
+    new = Replicated(NewAccount())
+    new.apply(log(old.encode_schema()))
+    (result,) = old.apply(log(new.encode_call((), known, (5,), {})))
     assert isinstance(result, bytes)
     assert 5 == known.decode_result(result)
 
-    with pytest.raises(ValueError, match=r"`fee` of NewAccount.deposit was added in version 2"):
-        known.encode((), 1, (5, 1), {})
+    with pytest.raises(ValueError, match=r"`fee` = 1 for NewAccount.deposit is new"):
+        new.encode_call((), known, (5, 1), {})
     with pytest.raises(ValueError, match="once all servers run this release"):
-        fresh.encode((), 1, (), {})
+        new.encode_call((), fresh, (), {})
     assert (1, 3) == (old.version, Replicated(NewAccount()).version)
 
     new = Replicated(NewAccount())
-    new.apply(log(known.encode((), 2, (5, 1), {})))
+    new.apply(log(known.encode((), (5, 1), {})))
     new.upgrade(3)
-    new.apply(log(known.encode((), 3, (5, 1), {}), first=2))
+    new.apply(log(known.encode((), (5, 1), {}), first=2))
     assert 4 + 400 == new.state.balance
 
 
@@ -359,7 +355,7 @@ class Bank:
 def test_parts_have_their_commands_in_the_log_of_the_whole():
     """The command's name in the log starts with the field's name."""
     machine = Replicated(Bank())
-    machine.apply(log(command_of(Account.pay).encode(("theirs",), 1, (5,), {})))
+    machine.apply(log(command_of(Account.pay).encode(("theirs",), (5,), {})))
     assert Bank(Account(0), Account(5)) == machine.state
 
 
@@ -406,10 +402,8 @@ def test_generic_classes_hold_what_they_are_annotated_with():
     pear, noon = Item("pear"), ("noon", datetime(2026, 12, 17, 12, tzinfo=UTC))
     shop, whole = Replicated(Shop()), Replicated(Dict[int, Item]())
     put, add = shop.find(("items",), Dict.put), shop.find(("times",), Queue.put)
-    shop.apply(
-        log(put.encode(("items",), 1, (1, pear), {}), add.encode(("times",), 1, (noon,), {}))
-    )
-    whole.apply(log(whole.find((), Dict.put).encode((), 1, (1, pear), {})))
+    shop.apply(log(put.encode(("items",), (1, pear), {}), add.encode(("times",), (noon,), {})))
+    whole.apply(log(whole.find((), Dict.put).encode((), (1, pear), {})))
     for machine in (shop, whole):
         machine.restore(snapshot_bytes(machine))
     assert ({1: pear}, [noon], {1: pear}) == (
@@ -418,7 +412,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         whole.state.items,
     )
     with pytest.raises(TypeError, match=r"would arrive as .* instead of .*fold=1"):
-        add.encode(("times",), 1, (("noon", noon[1].replace(fold=1)),), {})
+        add.encode(("times",), (("noon", noon[1].replace(fold=1)),), {})
 
 
 @pytest.mark.long

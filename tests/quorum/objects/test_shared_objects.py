@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import OrderedDict, defaultdict, deque
+from collections import OrderedDict, deque
 from datetime import UTC, datetime, timedelta, tzinfo
-from enum import IntEnum, StrEnum
 from functools import cached_property
 from typing import Any
 
+import cbor2
 import pytest
 from attrs import define, field, frozen
 
 from quorum import Entries, Replicated, batteries, command
 from quorum.machine.state_machine import snapshot_bytes
-from quorum.objects.commands import command_of, encode
+from quorum.objects.commands import encode
 from quorum.objects.shared_objects import share, shared_places
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -33,10 +33,6 @@ class Seasons(tzinfo):
 
     def dst(self, _moment):
         """Do not say."""
-
-
-Size = IntEnum("Size", "SMALL")
-Colour = StrEnum("Colour", "RED")
 
 
 @define
@@ -188,12 +184,8 @@ def test_an_attribute_that_is_no_field_must_come_back():
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("number", Size.SMALL),
-        ("counts", defaultdict(int)),
         ("counts", OrderedDict(a=1)),
-        ("counts", {Colour.RED: 1}),
         ("tags", frozenset("a")),
-        ("tags", {Colour.RED}),
         ("job", UrgentJob()),
         ("when", NOON.replace(tzinfo=Seasons())),
         ("when", NOON.replace(fold=1)),
@@ -235,12 +227,12 @@ def test_older_commands_do_not_share_the_default_of_an_added_argument():
     class Notes:
         tags: list[list[str]] = field(factory=list)
 
-        @command(added={"tags": 2})
+        @command
         def add(self, tags: list[str] = []) -> None:  # noqa: B006 - the point
             tags.append("new")
             self.tags.append(tags)
 
     machine = Replicated(Notes())
-    call = machine.encode_call((), command_of(Notes.add), (), {})
+    call = cbor2.dumps(["add", {}])
     machine.apply(Entries(1, (1, 1), (0, 0), bytes(2), (call, call)))
     assert [["new"], ["new"]] == machine.state.tags

@@ -227,8 +227,6 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
             await client.do(Dict.put, "a", 1)
         with pytest.raises(TypeError, match="cannot read the arguments of add"):
             await client.do(Other.add, "one")
-        with pytest.raises(ValueError, match="version 2"):
-            await client.do(App.reset)
         with pytest.raises(quorum.CommandFailed, match="ZeroDivisionError"):
             await client.do(App.divide, 0)
         with pytest.raises(quorum.CommandFailed, match="ZeroDivisionError"):

@@ -296,21 +296,6 @@ async def test_a_watcher_may_change_its_answers(replicas, autojump_clock):
         assert [5] == await anext(watch)
 
 
-@pytest.mark.usefixtures("one_old_server")
-async def test_new_commands_wait_for_the_upgrade(replicas, autojump_clock):
-    """The error tells callers how to upgrade; afterwards the commands work everywhere."""
-    with pytest.raises(ValueError, match="once all servers run this release"):
-        await replicas[0].do(Counter.reset)
-    await replicas[0].do(Counter.add, 5)
-    await trio.sleep(1)
-    for replica in replicas:
-        if replica.server.is_leader:
-            await replica.server.upgrade(2)
-    await trio.sleep(1)
-    await replicas[0].do(Counter.reset)
-    assert 0 == await replicas[1].read(lambda counter: counter.total)
-
-
 async def test_a_release_is_installed_server_by_server(nursery, autojump_clock):
     """Both understand each other all the time, and what is new works after the upgrade."""
     cluster = Cluster(nursery)
@@ -324,9 +309,7 @@ async def test_a_release_is_installed_server_by_server(nursery, autojump_clock):
         new: Replica[NewCounter] = replicas[name]  # type: ignore[assignment]
         await new.do(NewCounter.count, 1)
         if name != NAMES[-1]:
-            with pytest.raises(
-                ValueError, match=r"`times` of NewCounter.count was added in version"
-            ):
+            with pytest.raises(ValueError, match=r"`times` = 5 for NewCounter.count is new"):
                 await new.do(NewCounter.count, 1, times=5)
     await new.do(NewCounter.stride, 10)
     assert 56 == await new.do(NewCounter.count, 1, times=5)

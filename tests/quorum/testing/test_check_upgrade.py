@@ -113,7 +113,6 @@ def test_documented_changes_pass(new):
         (release(total=(str, "")), "`total` in the state has another type"),
         (release(total=(int, 1)), "`total` in the state has another default"),
         (release(marks={"name": "plus"}), "the command `add` was removed"),
-        (release(marks={"since": 2}), "other versions in `since`"),
         (release(with_other_default), "`times` in the arguments of `add` has another default"),
         (release(without_times), "`times` in the arguments of `add` was removed"),
         (release(doubling), "has another result or effect"),

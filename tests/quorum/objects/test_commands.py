@@ -1,0 +1,158 @@
+"""A command is the method that the class has: with its decorators, and for other commands too."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from typing import Any
+
+import pytest
+import trio
+from attrs import define, field
+
+from quorum import NOW, Moment, Replicated, command, encode, migration
+from quorum.batteries import Counter, Leases, Locks
+from quorum.testing import open_cluster
+from tests.quorum.objects.test_replicated_object import log
+
+
+def unless_frozen(method):
+    @functools.wraps(method)
+    def guarded(self, *args, **kwargs):
+        if self.is_frozen:
+            raise PermissionError("the account is frozen")
+        return method(self, *args, **kwargs)
+
+    return guarded
+
+
+@define
+class Account:
+    is_frozen: bool = False
+
+    @command
+    def freeze(self) -> None:
+        self.is_frozen = True
+
+    @unless_frozen
+    @command
+    def above(self, at: Moment = NOW) -> int:
+        return at.index
+
+    @command
+    @unless_frozen
+    def below(self, at: Moment = NOW) -> int:
+        return at.index
+
+
+@pytest.mark.parametrize("method", [Account.above, Account.below], ids=["above", "below"])
+async def test_a_decorator_runs_in_either_order(autojump_clock, method):
+    async with open_cluster(Account, names=["a"]) as cluster:
+        account = cluster.replicas["a"]
+        assert await account.do(method) > 0
+        await account.do(Account.freeze)
+        with pytest.raises(PermissionError):
+            await account.do(method)
+
+
+@define
+class Pool:
+    workers: Leases[str] = field(factory=Leases[str])
+    jobs: Locks = field(factory=Locks)
+    calls: Counter = field(factory=Counter)
+
+    @command
+    def start(self, worker: str, job: str) -> int:
+        self.workers.put(worker, job, ttl=60.0)
+        return self.jobs.acquire(job, worker, 60.0, NOW)[0]
+
+    @command
+    def moments(self, at: Moment = NOW) -> list[Moment]:
+        return [at, self.moment(), self.moment(at=NOW), self.moment(Moment(7))]
+
+    @command
+    def moment(self, at: Moment = NOW) -> Moment:
+        return at
+
+    @migration(2)
+    def count(self) -> None:
+        self.calls.add(1)
+
+
+async def test_an_inner_command_gets_the_moment_of_the_outer_one(autojump_clock):
+    """Only a moment that the caller has chosen is kept."""
+    async with open_cluster(Pool, names=["a"]) as cluster:
+        pool = cluster.replicas["a"]
+        await trio.sleep(70)
+        assert await pool.do(Pool.start, "w1", "reports")
+        await trio.sleep(1)
+        assert await pool.read(lambda it: it.workers.get("w1"))
+        outer, *inner = await pool.do(Pool.moments)
+        assert outer.time > 60
+        assert [outer, outer, Moment(7)] == inner
+
+
+async def test_calls_that_reach_a_moment_share_no_index(autojump_clock):
+    """`start` takes no moment itself, but the tokens of its locks are log indexes."""
+    tokens = set()
+
+    async def start(job: str) -> None:
+        tokens.add(await cluster.replicas["a"].do(Pool.start, "w1", job))
+
+    async with open_cluster(Pool, names=["a"]) as cluster:
+        await start("first")
+        async with trio.open_nursery() as nursery:
+            for job in "abcdefgh":
+                nursery.start_soon(start, job)
+    assert 9 == len(tokens)
+
+
+async def test_a_direct_call_on_a_served_object_is_refused(autojump_clock):
+    """That holds for its parts, in a query, and for the object that a snapshot has replaced."""
+    made: list[Pool] = []
+
+    def make() -> Pool:
+        made.append(Pool())
+        return made[-1]
+
+    async with open_cluster(make, names=["a"]) as cluster:
+        for _ in range(2):
+            pool = cluster.replicas["a"]
+            with pytest.raises(TypeError, match=r"replica\.do\(Pool\.start"):
+                made[-1].start("w1", "reports")
+            with pytest.raises(TypeError, match=r"replica\.do\(Counter\.add"):
+                made[-1].calls.add(5)
+            with pytest.raises(TypeError, match=r"replica\.do\(Counter\.add"):
+                await pool.read(lambda it: it.calls.add(5))
+            assert 5 == Pool().calls.add(5)  # an object of a test is not served
+            await pool.server.take_snapshot()
+            await cluster.stop("a")
+            await cluster.start("a")
+    made[-1].calls.add(5)  # nor is one whose server has stopped
+
+
+LATER_CLASSES = """
+@define
+class Stock:
+    items: list[Item] = field(factory=list)
+
+    @command
+    def merge(self, other: Stock, item: Item) -> None:
+        self.items += [*other.items, item]
+
+@define
+class Item:
+    name: str
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14 on")
+def test_an_annotation_may_name_a_later_class(monkeypatch):
+    module: Any = type(sys)("stock")
+    monkeypatch.setitem(sys.modules, "stock", module)
+    vars(module).update(define=define, field=field, command=command)
+    exec(compile(LATER_CLASSES, "stock", "exec", dont_inherit=True), vars(module))
+    pear, plum = module.Item("pear"), module.Item("plum")
+    machine = Replicated(module.Stock())
+    machine.apply(log(encode(module.Stock.merge, module.Stock([pear]), plum)))
+    assert [pear, plum] == machine.state.items
