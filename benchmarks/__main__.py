@@ -16,21 +16,24 @@ BENCHMARKS = {
     "latency": "latency of one caller, compared with a bare sync and a bare round trip",
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
     "failover": "SIGKILL of the leader under load, and spurious elections",
-    "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
     "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
-    "core": "the Raft core alone: three servers in one thread, no input or output",
-    "wire": "messages as bytes, beside cbor2",
-    "journal": "the journal, beside a bare write and sync of the same bytes",
-    "sessions": "the cost of sessions per command",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
     "consul": "the registry beside Consul, through its HTTP API and DNS",
     "balancer": "the load balancer: its cost in httpx; latency and failures beside round robin",
-    "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
     "report": "all tables of benchmarks/results.md, measured again",
 }
+EXPERIMENTS = {
+    "core": "the Raft core alone: three servers in one thread, no input or output",
+    "wire": "messages as bytes, beside cbor2",
+    "journal": "the journal, beside a bare write and sync of the same bytes",
+    "sessions": "the cost of sessions per command",
+    "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
+    "page": "the web page in Chromium: first view, changes, and the cost of open pages",
+}
+"""These measure one part, to decide a question of design. They are in `experiments/`."""
 
 
 def main() -> int:
@@ -41,15 +44,16 @@ def main() -> int:
         return 0
     if name.startswith("-"):
         name, arguments = "calls", sys.argv[1:]
-    if name not in BENCHMARKS:
+    if name not in BENCHMARKS | EXPERIMENTS:
         print(f"error: there is no benchmark {name!r}\n\n{usage()}", file=sys.stderr)
         return 2
     sys.argv[0] = f"python -m benchmarks {name}"
+    package = "benchmarks.experiments" if name in EXPERIMENTS else "benchmarks"
     status = 0
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # tidy up too
     try:
-        importlib.import_module(f"benchmarks.{name}").main(arguments)
+        importlib.import_module(f"{package}.{name}").main(arguments)
     except* KeyboardInterrupt:
         print("\ninterrupted", file=sys.stderr)
         status = 128 + signal.SIGINT
@@ -63,6 +67,8 @@ def usage() -> str:
     """Return the command line, and the list of benchmarks."""
     width = max(map(len, BENCHMARKS)) + 2
     lines = [f"  {name:<{width}}{what}" for name, what in BENCHMARKS.items()]
+    lines += ["\nExperiments, for contributors:"]
+    lines += [f"  {name:<{width}}{what}" for name, what in EXPERIMENTS.items()]
     return "\n".join(["python -m benchmarks [NAME] [--quick] [--json] [--help]\n", *lines])
 
 

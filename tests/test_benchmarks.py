@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks import calls, report
-from benchmarks.__main__ import BENCHMARKS
+from benchmarks.__main__ import BENCHMARKS, EXPERIMENTS
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM
 from benchmarks.cluster import parse_peer
 from benchmarks.consul.cluster import LOAD
@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", [name for name in BENCHMARKS if name != "report"])
+@pytest.mark.parametrize("name", [name for name in BENCHMARKS | EXPERIMENTS if name != "report"])
 def test_a_benchmark_runs_and_prints_its_ratios(name):
     """It runs in its quick mode and prints a table."""
     if name == "page" and CHROMIUM is None:
@@ -54,7 +54,7 @@ def test_a_benchmark_that_forks_ends_quietly_as_a_background_job():
 def test_the_floor_serves_all_workloads_of_the_comparison():
     """It is measured like a peer."""
     line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
-    line += ["--against", f"floor={sys.executable} -m benchmarks.floor_node"]
+    line += ["--against", f"floor={sys.executable} -m benchmarks.experiments.floor_node"]
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=True)
 
     assert "floor" in done.stdout
@@ -68,7 +68,7 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
 
     assert done.returncode == 2
     assert "there is no benchmark 'everything'" in done.stderr
-    assert all(f"  {name}  " in done.stderr for name in BENCHMARKS)
+    assert all(f"  {name}  " in done.stderr for name in BENCHMARKS | EXPERIMENTS)
 
 
 @pytest.mark.long

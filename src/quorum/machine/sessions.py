@@ -26,7 +26,7 @@ but a repetition of its command gets a `WithoutResult`.
 
 **Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
 duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
-`benchmarks/sessions.py` measures about 2 µs for a command in a session, 0.05 µs for one without.
+A command costs about 2 µs in a session, and 0.05 µs without (`python -m benchmarks sessions`).
 """
 
 from __future__ import annotations

@@ -74,6 +74,9 @@ class Notes:
     def item(self, position: int) -> int:
         return self.numbers[position]
 
+    def leave(self) -> None:
+        sys.exit(2)
+
     def terminated(self) -> None:
         signal.raise_signal(signal.SIGTERM)
 

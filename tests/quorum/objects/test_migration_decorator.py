@@ -27,10 +27,6 @@ def traced(method: Any) -> Any:
     return wraps(method)(lambda self: method(self))  # noqa: PLW0108 - it hides the method's kind
 
 
-def new_method() -> Any:
-    return lambda _self: None
-
-
 @pytest.mark.parametrize("method", [generator, async_generator, coroutine])
 def test_a_method_whose_body_a_call_does_not_run_is_refused(method: Any) -> None:
     """The cluster would switch to the version, and leave the state as it was."""

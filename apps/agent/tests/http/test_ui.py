@@ -1,4 +1,4 @@
-"""The web page in a real Chromium, with agents as processes. `benchmarks/page.py` has the times."""
+"""The web page in a real Chromium, with agents as processes."""
 
 from __future__ import annotations
 

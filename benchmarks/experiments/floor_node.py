@@ -1,7 +1,7 @@
 r"""The messages, syncs and task switches of a Raft round on trio, without any Raft.
 
     python -m benchmarks compare --against hashicorp \
-        --against "floor=python -m benchmarks.floor_node"
+        --against "floor=python -m benchmarks.experiments.floor_node"
 
 Node 0 sends each batch of requests to node 1, and wakes the callers when that answers. For writes
 both sync the batch first, in a thread. Node 2 does nothing. There is no log, no encoding and no

@@ -1,6 +1,6 @@
 """Compares the journal with a bare write and fdatasync of the same bytes.
 
-    python benchmarks/journal.py [--quick] [--directory DIR] [--json]
+    python -m benchmarks journal [--quick] [--directory DIR] [--json]
 
 The reference appends each batch's payload to a file and calls fdatasync. The journal also packs the
 entries and adds term, vote, length and checksums, but it writes into preallocated space. A ratio

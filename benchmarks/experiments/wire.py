@@ -1,6 +1,6 @@
 """Compares our encoding of AppendEntries with `cbor2` on the same columns.
 
-    python benchmarks/wire.py [--quick] [--json]
+    python -m benchmarks wire [--quick] [--json]
 
 The reference is `cbor2.dumps` and `loads` of a list of the message's numbers and columns, without
 any check of what comes in. Ours checks everything (see `quorum.net.wire`). "again" is what it costs

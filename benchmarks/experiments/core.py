@@ -1,6 +1,6 @@
 """The Raft core alone: three servers in one thread, no I/O, commands per second by batch size.
 
-    python benchmarks/core.py [--features] [--quick] [--json]
+    python -m benchmarks core [--features] [--quick] [--json]
 
 Each turn proposes a batch of 128-byte commands at the leader and runs the group until all three
 have applied it; disks answer at once, messages are handed over as values. Logs are compacted as in

@@ -1,6 +1,6 @@
 """Measures the cost per command of `Sessions`, compared with the bare state machine.
 
-    python benchmarks/sessions.py [--quick] [--json]
+    python -m benchmarks sessions [--quick] [--json]
 
 The machine does nothing, so what is measured is the envelope, the table and the remembered result.
 Runs of 512 commands of 128 bytes come from 100 sessions, each of which acknowledges its results.
