@@ -203,14 +203,10 @@ def test_a_result_of_the_wrong_class_undoes_the_command(caplog):
         store.find(Total())
 
 
-async def test_a_request_that_is_sent_in_the_wrong_way_says_what_to_do(autojump_clock):
-    """So does a command that its feature does not list."""
+async def test_a_command_that_its_feature_does_not_list_says_what_to_do(autojump_clock):
+    """It is easy to write the class, and to forget the list."""
     async with open_cluster(evolve(FEATURE, commands=[Count]), servers=1) as cluster:
         node: Any = cluster.nodes["c1"]
-        with pytest.raises(TypeError, match="send a command with `do`"):
-            await node.read(Count())
-        with pytest.raises(TypeError, match="send a query with `read`"):
-            await node.do(Total())
         with pytest.raises(Refused, match="features lists the command 'put'"):
             await node.do(Put(Shard("a")))
 

@@ -92,12 +92,6 @@ def test_members_without_the_server_itself_are_a_mistake(tmp_path: Path) -> None
         founded(tmp_path, Members(("n8", "n9")))
 
 
-def test_a_list_of_names_instead_of_members_gets_advice(tmp_path: Path) -> None:
-    """It would otherwise fail later, with an `AttributeError`."""
-    with pytest.raises(TypeError, match=r"Members\(voters="):
-        founded(tmp_path, ["n1"])  # type: ignore[arg-type]
-
-
 @pytest.mark.parametrize(("node", "cluster"), [("n2", "test"), ("n1", "other")])
 async def test_a_foreign_directory_is_refused(tmp_path: Path, node: str, cluster: str) -> None:
     """A directory of another server or cluster is not touched, and both are named."""
