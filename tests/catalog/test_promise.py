@@ -228,7 +228,7 @@ async def test_what_is_too_large_reaches_the_subscriber_and_the_caller():
 
         with pytest.raises(AppliedWithoutResult, match=r"TakeAll.*was applied") as raised:
             await client.do(TakeAll())
-        assert "nothing" not in str(raised.value)
+        assert "nothing" not in str(raised.value).lower()
         assert 0 == await client.read(Count())
 
 

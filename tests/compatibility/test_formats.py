@@ -16,7 +16,7 @@ from quorum.storage.record_format import ChainEnd, pack_record
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.write_samples import open_shop, settings_of
 
-LATER = "has format 99, .* not damaged, .* use the later release"
+LATER = "has format 99, .* not damaged: use the later release"
 
 
 def files_in(directory: Path) -> dict[Path, bytes]:

@@ -24,7 +24,7 @@ from tests.compatibility.test_formats import files_in
 from tests.compatibility.write_samples import SHOPS, open_shop, settings_of
 from tests.quorum.remote.test_client import App, Servers
 
-EARLIER = "has format .* not damaged, .* use the earlier release"
+EARLIER = "has format .* not damaged: use the earlier release"
 
 
 def greeting(release: Path, protocol: str) -> bytes:

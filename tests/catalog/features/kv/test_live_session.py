@@ -159,7 +159,7 @@ async def test_a_session_waits_for_its_node(catalog, nursery, autojump_clock):
     async with catalog.session():
         assert 1 == len(catalog.registry.sessions())
 
-    with pytest.raises(Refused, match="nothing"):
+    with pytest.raises(Refused, match="register it first"):
         async with catalog.session(service_checks=["no-such-check"]):
             pytest.fail("nothing to stand on")
 
