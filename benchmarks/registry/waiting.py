@@ -20,7 +20,7 @@ from benchmarks.registry.http import Browser, Request
 from catalog import Client, Service
 from catalog.features.kv.queries import Get
 from catalog.features.services.queries import Lookup
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 
 PAUSE_SECONDS = 0.02
 """The pause between two changes, in which the blocking queries are sent again."""
@@ -143,7 +143,9 @@ async def sleepers(
 
         async def sleep(client: Client, number: int) -> None:
             nonlocal woken, asleep
-            read: Query[object] = Get(f"idle/{number}") if number % 2 else Lookup(f"idle-{number}")
+            read: QueryRequest[object] = (
+                Get(f"idle/{number}") if number % 2 else Lookup(f"idle-{number}")
+            )
             reply = await client.ask(read)
             asleep += 1
             await client.ask(evolve(read, after=reply.index, wait=600.0))

@@ -29,7 +29,7 @@ from catalog.features.services.values import Change, View
 from catalog.node import client, remote, replicated, running, server
 from catalog.node import open as opening
 from catalog.node.leader_work import adapted_feature
-from catalog.rpc.request import Request
+from catalog.rpc.request import Consistency, Request
 from catalog.store.changes import RowChange
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
@@ -151,13 +151,37 @@ class Registry(Facade[AsyncioCallers, R]):
         """See `catalog.Registry.renew`."""
         return await self.callers.run(lambda: self.inner.renew(table, key), writes=False)
 
-    async def read(self, query: Query[T]) -> T:
+    async def read(
+        self,
+        query: Query[T],
+        *,
+        consistency: Consistency | None = None,
+        max_stale: float | None = None,
+        datacenter: str | None = None,
+    ) -> T:
         """See `catalog.Registry.read`."""
-        return await self.callers.run(lambda: self.inner.read(query), writes=False)
+        return await self.callers.run(
+            lambda: self.inner.read(
+                query, consistency=consistency, max_stale=max_stale, datacenter=datacenter
+            ),
+            writes=False,
+        )
 
-    def watch(self, query: Query[T]) -> AsyncioIterator[T]:
+    def watch(
+        self,
+        query: Query[T],
+        *,
+        consistency: Consistency | None = None,
+        max_stale: float | None = None,
+        datacenter: str | None = None,
+    ) -> AsyncioIterator[T]:
         """See `catalog.Registry.watch`."""
-        return AsyncioIterator(self.callers, self.inner.watch(query))
+        return AsyncioIterator(
+            self.callers,
+            self.inner.watch(
+                query, consistency=consistency, max_stale=max_stale, datacenter=datacenter
+            ),
+        )
 
     async def backup(self, path: str | Path) -> int:
         """See `catalog.Registry.backup`."""

@@ -38,6 +38,7 @@ from catalog.store.content import (
     rebased,
     written,
 )
+from catalog.store.query import QueryRequest, request_for
 from catalog.store.table import Rows
 from catalog.store.topics import Group, Topic
 from catalog.store.transactions import Batch
@@ -78,6 +79,7 @@ __all__ = [
     "Need",
     "Part",
     "Push",
+    "QueryRequest",
     "Refusal",
     "Request",
     "Role",
@@ -95,6 +97,7 @@ __all__ = [
     "net_changes",
     "rebased",
     "request",
+    "request_for",
     "take_turn",
     "written",
 ]

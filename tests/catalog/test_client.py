@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from catalog import Consistency, NoLeader, PermissionDenied, Registry
-from catalog.store.query import Query, Reply
+from catalog.store.query import QueryRequest, Reply
 
 
 class Scripted(Registry):
@@ -34,7 +34,7 @@ async def results(registry: Registry) -> list[str]:
     """Return what a watch yields in a minute."""
     found = []
     with trio.move_on_after(60):
-        async for value in registry.watch(Query()):
+        async for value in registry.watch(QueryRequest()):
             found.append(value)  # noqa: PERF401 - the loop is cancelled
     return found
 
@@ -73,7 +73,7 @@ async def test_a_watch_does_not_go_back_to_the_state_of_a_replica_that_is_behind
 
 async def test_a_cancelled_step_misses_nothing(autojump_clock):
     """The iterator can be used again after a timeout."""
-    watch = Scripted(Reply("a", 3), Reply("b", 4)).watch(Query())
+    watch = Scripted(Reply("a", 3), Reply("b", 4)).watch(QueryRequest())
     assert "a" == await anext(watch)
 
     with trio.move_on_after(0.5):

@@ -57,9 +57,9 @@ async def wake(node, queries, work) -> list[Reply[Any]]:
     return replies
 
 
-@pytest.mark.parametrize(("tokens", "reads"), [(1, 2), (500, 500)])
+@pytest.mark.parametrize(("tokens", "reads"), [(1, 1), (500, 1)])
 async def test_readers_share_a_read_and_take_turns(autojump_clock, work, tokens, reads):
-    """Only those with one token share. The work between two rounds of the loop stays small."""
+    """All share one, whatever their tokens. The work between two rounds of the loop stays small."""
     async with three_servers() as cluster:
         node = await cluster.leader()
         index = (await node.ask(Write(PutKey("a", b"old")))).index

@@ -13,7 +13,7 @@ import trio
 from attrs import Factory, define
 
 from catalog import Applied, Indeterminate, Refused, Unavailable
-from catalog.extend import Write
+from catalog.extend import Write, request_for
 from catalog.store.store import ReplicatedStore
 from catalog.testing import simulate
 from examples.gpus import GPUS, WORKERS, Claim, Offer, Worker, Workers, stay_listed
@@ -72,7 +72,7 @@ class Observer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stay_listed, agent, Worker(agent.name, "h100"))
             # The simulated connections send no pings, so only a timeout reveals a lost answer.
-            async for workers in agent.watch(Workers(wait=5.0)):
+            async for workers in agent.watch(request_for(Workers(), wait=5.0)):
                 self.seen[agent.name] = workers
 
     async def run_job(self, agent: Agent) -> None:

@@ -27,7 +27,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.leases import RenewRow
-from catalog.store.query import Query, Reply
+from catalog.store.query import Query, QueryRequest, Reply, as_request, request_for
 from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
@@ -62,7 +62,7 @@ class Registry(ABC):
 
     @abstractmethod
     async def ask(self, request: Request[T]) -> T:
-        """Send a request, and return the result."""
+        """Send a request, and return the result. That of a query is a `Reply`, with its age."""
 
     def at(self, datacenter: str) -> Registry:
         """Return the registry of another data centre, with the same methods.
@@ -110,19 +110,40 @@ class Registry(ABC):
         except Indeterminate as error:  # a renewal writes nothing
             raise NoLeader(f"the renewal was not confirmed: {reason_of(error)}") from error
 
-    async def read(self, query: Query[T]) -> T:
-        """Return the result of a query. It sees all earlier writes, unless it is `STALE`.
+    async def read(
+        self,
+        query: Query[T],
+        *,
+        consistency: Consistency | None = None,
+        max_stale: float | None = None,
+        datacenter: str | None = None,
+    ) -> T:
+        """Return the result of a query. By default it sees all earlier writes.
 
-        `ask(query)` returns the result together with its index and its age.
+        Args:
+            query: what to read.
+            consistency: with `Consistency.STALE` any server answers at once, also without a leader.
+            max_stale: the age in seconds that such a result may have at most.
+            datacenter: the data centre that answers, if it is not this one.
+
         """
-        return (await self.ask(query)).value
+        request = _request(query, consistency, max_stale, datacenter)
+        return request.own_value(await self.ask(request))
 
-    def watch(self, query: Query[T]) -> AsyncIterator[T]:
+    def watch(
+        self,
+        query: Query[T],
+        *,
+        consistency: Consistency | None = None,
+        max_stale: float | None = None,
+        datacenter: str | None = None,
+    ) -> AsyncIterator[T]:
         """Return an iterator over the result of a query: the present one, then each new one.
 
         Results between two steps of the iterator are skipped. While no server answers, it waits.
+        The options are those of `read`; `consistency` concerns only the first result.
         """
-        return Results(self, query)
+        return Results(self, _request(query, consistency, max_stale, datacenter))
 
     def subscribe(
         self, table: BaseTable[T, Any], index: str = "", value: str = "", /
@@ -188,6 +209,16 @@ class Registry(ABC):
         return {**fields, "agent": info.agent.value, "peers": dict(info.peers)}
 
 
+def _request(
+    query: Query[T],
+    consistency: Consistency | None,
+    max_stale: float | None,
+    datacenter: str | None,
+) -> QueryRequest[T]:
+    options = {"consistency": consistency, "max_stale": max_stale, "datacenter": datacenter}
+    return request_for(query, **{name: one for name, one in options.items() if one is not None})
+
+
 class Scoped(Registry):
     """Passes requests to another registry, and adds a data centre or a token to each one."""
 
@@ -204,6 +235,7 @@ class Scoped(Registry):
 
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
+        request = as_request(request)
         return await self._inner.ask(
             evolve_unchecked(request, **self._fields) if self._fields else request
         )
@@ -212,7 +244,7 @@ class Scoped(Registry):
 class Results(AsyncIterator[T], Generic[T]):
     """The changing result of a query. A step that is cancelled misses nothing."""
 
-    def __init__(self, registry: Registry, query: Query[T]) -> None:
+    def __init__(self, registry: Registry, query: QueryRequest[T]) -> None:
         self._registry = registry
         self._query = query
         self._last: Reply[T] | None = None
@@ -228,7 +260,7 @@ class Results(AsyncIterator[T], Generic[T]):
                 await trio.sleep(next(pause))
                 continue
             if last is None or last.value != self._last.value:
-                return self._last.value
+                return self._query.own_value(self._last)
 
     async def _next_reply(self) -> Reply[T]:
         ask, query = self._registry.ask, self._query

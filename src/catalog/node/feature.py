@@ -20,7 +20,7 @@ from catalog.node.part import Part
 from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
-from catalog.store.query import Query
+from catalog.store.query import Query, request_class
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
@@ -72,7 +72,9 @@ def requests_of(
     names = [feature.name for feature in features]
     if twice := sorted({name for name in names if names.count(name) > 1}):
         raise ConfigError(f"two features are named {twice[0]!r}: pass each feature once")
-    declared = (kind for feature in features for kind in (*feature.queries, *feature.requests))
+    declared = (
+        kind for one in features for kind in (*map(request_class, one.queries), *one.requests)
+    )
     by_name: dict[str, type[Request[Any]]] = {}
     for kind in (*kernel, *declared):
         other = by_name.setdefault(kind.__name__, kind)

@@ -29,6 +29,7 @@ from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
 from catalog.rpc.identity import OtherCluster
 from catalog.rpc.request import Answerer, Handler, Request
 from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.query import as_request
 from catalog.store.write import Write
 from catalog.store.writer import Writer
 from quorumkit.addresses import Address, address_list
@@ -87,6 +88,7 @@ class RemoteRegistry(Registry):
 
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
+        request = as_request(request)
         if self._token and not request.acl_token:
             request = evolve_unchecked(request, acl_token=self._token)
         route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone

@@ -51,7 +51,7 @@ from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
 from catalog.rpc.network import Network
 from catalog.rpc.request import Handler, Request, answered_by, answers, handlers_of
 from catalog.statistics import NodeStatistics
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest, as_request
 from catalog.store.schema import Declarations
 from catalog.store.write import Write
 from catalog.store.writer import Writer
@@ -198,11 +198,11 @@ class RunningNode(BaseNode):
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`; a request without a token gets the default one of this node."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        request = self._with_token(request, own=False)
+        request = self._with_token(as_request(request), own=False)
         task = trio.lowlevel.current_task()
         task.custom_sleep_data = NOT_WAITED
         try:
-            if isinstance(request, Query) and request.after is not None:
+            if isinstance(request, QueryRequest) and request.after is not None:
                 answer: Any = await self._shared_reads.read(request)
             else:
                 answer = await self._dispatcher.answer(request)

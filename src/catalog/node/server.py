@@ -26,7 +26,7 @@ from catalog.node.part import Part, guard_of, protected_handlers, require_part
 from catalog.rpc.request import answered_by, handlers_of
 from catalog.store.command import Applied, Command
 from catalog.store.machine import machine_of
-from catalog.store.query import Query
+from catalog.store.query import Query, request_for
 from catalog.store.replica import StoreReplica
 from catalog.store.store import ReplicatedStore
 from catalog.store.topics import WHOLE_STORE
@@ -129,8 +129,9 @@ class RunningServer:
         return await self.replica.propose(command)
 
     async def read(self, query: Query[T]) -> T:
-        """Return the result of a query. It sees all earlier writes, unless it is `STALE`."""
-        return (await self.replica.read(query)).value
+        """Return the result of a query. It sees all earlier writes."""
+        request = request_for(query)
+        return request.own_value(await self.replica.read(request))
 
     async def members(self) -> tuple[Member, ...]:
         """Return all members that gossip knows, also those that failed or left, sorted by name."""

@@ -19,7 +19,7 @@ from catalog.errors import Overloaded
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.turns import current_turns, take_turn
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.query import WAIT_SECONDS_MAX, Query, Reply
+from catalog.store.query import WAIT_SECONDS_MAX, QueryRequest, Reply
 
 FIRST_READS_MAX: Final = 64
 """The first reads of one group that are under way. A server refuses thousands at once."""
@@ -42,13 +42,13 @@ class SharedReads:
     """Answers blocking queries through `answer`; the shared waits run in `nursery`."""
 
     def __init__(
-        self, answer: Callable[[Query[Any]], Awaitable[Reply[Any]]], nursery: trio.Nursery
+        self, answer: Callable[[QueryRequest[Any]], Awaitable[Reply[Any]]], nursery: trio.Nursery
     ) -> None:
         self._answer = answer
         self._nursery = nursery
-        self._groups: dict[Query[Any], Group] = {}
+        self._groups: dict[QueryRequest[Any], Group] = {}
 
-    async def read(self, query: Query[Any]) -> Reply[Any]:
+    async def read(self, query: QueryRequest[Any]) -> Reply[Any]:
         """Return the reply to a query that has `after`."""
         shared = evolve_unchecked(query, wait=WAIT_SECONDS_MAX)
         try:
@@ -65,7 +65,9 @@ class SharedReads:
             if not group.readers:
                 self._close(group, shared)
 
-    async def _join(self, group: Group, query: Query[Any], shared: Query[Any]) -> Reply[Any]:
+    async def _join(
+        self, group: Group, query: QueryRequest[Any], shared: QueryRequest[Any]
+    ) -> Reply[Any]:
         deadline = trio.current_time() + query.wait
         if await self._is_current(group, query, deadline) and not group.is_closed:
             if group.scope is None:
@@ -80,7 +82,7 @@ class SharedReads:
         rest = max(deadline - trio.current_time(), INTERVAL_SECONDS_MIN)
         return await self._answer(evolve_unchecked(query, wait=rest))
 
-    async def _is_current(self, group: Group, query: Query[Any], deadline: float) -> bool:
+    async def _is_current(self, group: Group, query: QueryRequest[Any], deadline: float) -> bool:
         """Read without waiting for a change; return whether that finds the index in `after`."""
         with trio.move_on_at(deadline), suppress(Overloaded):  # a server has more room for waits
             async with group.first_reads:
@@ -88,7 +90,7 @@ class SharedReads:
                 return present.index == query.after
         return False
 
-    async def _wait(self, group: Group, scope: trio.CancelScope, shared: Query[Any]) -> None:
+    async def _wait(self, group: Group, scope: trio.CancelScope, shared: QueryRequest[Any]) -> None:
         """Wait for the group. After an error each reader asks by itself, and gets its own error."""
         try:
             with scope, suppress(Exception):
@@ -96,7 +98,7 @@ class SharedReads:
         finally:
             self._close(group, shared)
 
-    def _close(self, group: Group, shared: Query[Any]) -> None:
+    def _close(self, group: Group, shared: QueryRequest[Any]) -> None:
         if group.is_closed:
             return
         group.is_closed = True

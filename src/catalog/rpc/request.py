@@ -27,6 +27,7 @@ from attrs import field, frozen
 
 from catalog.errors import PermissionDenied
 from catalog.limits import check_optional_name
+from catalog.rpc.codec import dumps
 from catalog.rpc.needs import UNRESTRICTED, WRITE_FEATURE, Caller, Need, Needs
 from quorum.objects.object_graph import LOCAL
 
@@ -105,6 +106,10 @@ class Request(Generic[T_co]):
     def result_type(self) -> Any:
         """The type of this request's result, or its `Format`."""
         return self.RESULT
+
+    def encode_result(self, result: Any) -> bytes:
+        """Return a result of this request as bytes."""
+        return dumps(result, self.result_type)
 
     def parts(self, node: Any) -> Sequence[tuple[object, Sequence[Need]]]:
         """Return the parts about which access control decides, each with its permissions."""

@@ -22,7 +22,7 @@ from attrs import evolve
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Overloaded, ProtocolError
 from catalog.rpc.channel import FAULTS, FrameStream
-from catalog.rpc.codec import Packed, dumps, loads
+from catalog.rpc.codec import Packed, loads
 from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
     CALL_BYTES_MAX,
@@ -337,7 +337,7 @@ class Calls:
     ) -> None:
         if self._channel.full:
             await self._channel.room()  # limits the encoded answers that wait
-        body = result.data if isinstance(result, Packed) else dumps(result, request.result_type)
+        body = result.data if isinstance(result, Packed) else request.encode_result(result)
         self._greeting.send()
         self._channel.put(kind(number, body))
 

@@ -1,22 +1,32 @@
-"""Queries: the requests that read the store. Servers answer them from their replicas.
+"""Queries, which read the store, and the requests that carry them to a server's replica.
 
-Each query has the same options: how current the result must be, and whether to wait for a
-change. Each result has the same form (`Reply`): the value, the index to wait after, and its age.
+A `Query` has only the fields that its author declares. A `QueryRequest` also has the options of all
+reads: how current the result must be, and whether to wait for a change. `request_for` makes one
+from the other. Each result has the same form (`Reply`): the value, an index, and its age.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, ClassVar, Final, Generic
+from collections.abc import Iterable, Mapping
+from types import new_class
+from typing import Any, ClassVar, Final, Generic, Self, TypeVar, get_args, get_origin
 
+import attrs
 from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog.limits import check_index, check_interval, seconds
+from catalog.rpc.codec import NULL, Deferred, arrived, dumps
 from catalog.rpc.needs import READ, Caller, Need, Needs
 from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_type_of
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.content import Store
+from catalog.store.immutable import is_immutable
+from quorum.objects.object_graph import LOCAL
+from quorum.objects.records import field_hints
+from quorumkit.caching import per_type
+
+T = TypeVar("T")
 
 WAIT_SECONDS_MAX: Final = 600.0
 """The longest time for which a request may wait for a change, as in Consul."""
@@ -39,6 +49,8 @@ class Reply(Generic[T_co]):
     """True if the caller's token may not read the whole result."""
     partial: bool = False
     """True if the agent could not ask all sources, so that the result may lack values."""
+    encoding: Deferred | None = field(default=None, eq=False, repr=False, metadata={LOCAL: True})
+    """On a server, the encoding of the value that all readers of an equal query share."""
 
     def visible_to(self, caller: Caller) -> Reply[T_co]:
         """See `Caller.visible`."""
@@ -48,13 +60,27 @@ class Reply(Generic[T_co]):
         return evolve_unchecked(self, value=value, filtered=self.filtered or caller.filtered)
 
 
-@frozen
-class Query(Blocking, Request[Reply[T_co]]):
+class Query(Generic[T_co]):
     """The base class of queries: frozen attrs classes with a `run` method.
 
-    `T_co` is the type of the result. The store notes which rows `run` reads. So it knows the index
-    of the result, and for which changes a reader with `after` must wait.
+    `T_co` is the type of the result. The store notes which rows `run` reads, and so knows when the
+    result changes. The fields may have any names; options are arguments of `Registry.read`.
     """
+
+    __slots__ = ()
+
+    def run(self, db: Store) -> T_co:  # noqa: ARG002
+        """Return the result. It may depend on nothing but the query's fields and `db`."""
+        raise TypeError(f"the query {type(self).__name__} needs a method `run(self, db)`")
+
+    def needs(self, db: Store) -> Iterable[Need]:  # noqa: ARG002
+        """Return the permissions that the sender needs; by default, to read the whole feature."""
+        return (Need("feature", READ),)
+
+
+@frozen
+class QueryRequest(Blocking, Request[Reply[T_co]], Query[T_co]):
+    """A query together with its options. The standard features derive their queries from this."""
 
     NEEDS: ClassVar[Needs] = lambda query, server: query.needs(server.db)
 
@@ -73,16 +99,124 @@ class Query(Blocking, Request[Reply[T_co]]):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         if "run" in vars(cls) or "needs" in vars(cls):
-            cls.NEEDS = Query.NEEDS  # it reads something else than a base class that needs less
+            cls.NEEDS = QueryRequest.NEEDS  # it reads something else than its base class
         if "__orig_bases__" in vars(cls):
             cls.RESULT = result_type_of(cls)
         elif cls.RESULT is None:
             cls.RESULT = Reply[Any]
 
-    def run(self, db: Store) -> T_co:  # noqa: ARG002
-        """Return the result. It may depend on nothing but the query's fields and `db`."""
-        raise TypeError(f"the query {type(self).__name__} needs a method `run(self, db)`")
+    @property
+    def value_type(self) -> Any:
+        """The type of `Reply.value`."""
+        return get_args(self.RESULT)[0]
 
-    def needs(self, db: Store) -> Iterable[Need]:  # noqa: ARG002
-        """Return the permissions that the sender needs; by default, to read the whole feature."""
-        return (Need("feature", READ),)
+    def without_options(self) -> Self:
+        """Return this request with the defaults of all options, to compare it with others."""
+        return evolve_unchecked(self, **_DEFAULT_OPTIONS)
+
+    def encode_result(self, result: Reply[Any]) -> bytes:
+        """See `Request.encode_result`. The value is encoded once for all who share it."""
+        if result.encoding is None or result.encoding.value is not result.value:
+            return dumps(result, self.result_type)
+        # The other fields differ between readers. The value is the first one in the CBOR map.
+        frame = dumps(evolve_unchecked(result, value=None), Reply[Any])
+        return frame.replace(NULL, result.encoding.encoded(), 1)
+
+    def own_value(self, reply: Reply[T]) -> T:
+        """Return the value of a reply; a copy if it is shared and the reader could change it."""
+        if reply.encoding is None or _is_immutable(self.value_type):
+            return reply.value
+        copy: T = arrived(reply.value, self.value_type, "result", compare=False)
+        return copy
+
+
+_DEFAULT_OPTIONS: Final = {one.name: one.default for one in attrs.fields(QueryRequest)}
+_is_immutable: Final = per_type(is_immutable)
+
+
+@frozen
+class UserQueryRequest(QueryRequest[T_co]):
+    """The base class of the requests that `request_class` derives from a `Query`."""
+
+    QUERY: ClassVar[type[Query[Any]]]
+    NAMES: ClassVar[Mapping[str, str]]
+    """The name in the request for each field of the query."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.NAMES:
+            attrs.validate(self.as_query())  # type: ignore[arg-type]
+
+    def as_query(self) -> Query[T_co]:
+        """Return the query that this request carries."""
+        query = object.__new__(self.QUERY)
+        for name, in_request in self.NAMES.items():
+            object.__setattr__(query, name, getattr(self, in_request))
+        return query
+
+    def run(self, db: Store) -> T_co:
+        """See `Query.run`."""
+        return self.as_query().run(db)
+
+    def needs(self, db: Store) -> Iterable[Need]:
+        """See `Query.needs`."""
+        return self.as_query().needs(db)
+
+
+@per_type
+def request_class(kind: Any) -> type[QueryRequest[Any]]:
+    """Return the class of the requests for a class of queries.
+
+    It has the name and the fields of the query, beside the options, as release 0.3 has sent them.
+    Only a field whose name is taken, such as `datacenter`, travels under another name.
+    """
+    if issubclass(kind, QueryRequest):
+        return kind  # type: ignore[no-any-return]
+    fields = attrs.fields(kind) if attrs.has(kind) else ()
+    hints = field_hints(kind) if fields else {}
+    names = {
+        one.name: f"field_{one.name}" if hasattr(UserQueryRequest, one.name) else one.name
+        for one in fields
+    }
+    body = {
+        names[one.name]: field(default=one.default, alias=names[one.name], kw_only=True)
+        for one in fields
+    }
+    body["__annotations__"] = {names[name]: hints.get(name, Any) for name in names}
+    body |= {"__module__": kind.__module__, "QUERY": kind, "NAMES": names}
+    base = UserQueryRequest[_value_type_of(kind)]  # type: ignore[misc]
+    return frozen(new_class(kind.__name__, (base,), exec_body=lambda space: space.update(body)))
+
+
+def _value_type_of(kind: Any) -> Any:
+    """Return X for a subclass of `Query[X]`, also through a generic class between them."""
+    for base in vars(kind).get("__orig_bases__", kind.__bases__):
+        origin = get_origin(base) or base
+        if origin is Query:
+            return (get_args(base) or (Any,))[0]
+        if issubclass(origin, Query):
+            inherited = _value_type_of(origin)
+            return get_args(Reply[inherited][get_args(base)])[0] if get_args(base) else inherited  # type: ignore[valid-type, misc]
+    return Any
+
+
+def request_for(query: Query[T], **options: Any) -> QueryRequest[T]:
+    """Return the request for a query; `options` are fields of `QueryRequest`, such as `after`.
+
+    `Registry.ask` answers it with a `Reply`, which also has the index and the age of the result.
+    """
+    if isinstance(query, QueryRequest):
+        return attrs.evolve(query, **options) if options else query
+    if not isinstance(query, Query):
+        raise TypeError(
+            f"expected an object of a subclass of catalog.Query, not {query!r:.200}; send a "
+            f"command with `do`"
+        )
+    kind: Any = request_class(type(query))
+    fields = {in_request: getattr(query, name) for name, in_request in kind.NAMES.items()}
+    request: QueryRequest[T] = kind(**fields, **options)
+    return request
+
+
+def as_request(asked: Request[T]) -> Request[T]:
+    """Return the argument of `Registry.ask` as a request, because it may also be a `Query`."""
+    return asked if isinstance(asked, Request) else request_for(asked)

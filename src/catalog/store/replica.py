@@ -24,7 +24,8 @@ from catalog.rpc.needs import UNRESTRICTED
 from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
-from catalog.store.query import Query, Reply
+from catalog.store.query import QueryRequest, Reply
+from catalog.store.shared_runs import Run, SharedRuns
 from catalog.store.store import Found, ReplicatedStore
 from catalog.store.versions import RaiseVersions, describe, packed
 from catalog.store.write import (
@@ -66,6 +67,7 @@ class StoreReplica:
         self._confirmed = -inf
         """The last time at which the replica was known to be current."""
         self._slow: set[type] = set()
+        self._runs = SharedRuns(store, self._find)
         self._proposing = 0
         self._next_group = trio.lowlevel.ParkingLot()
 
@@ -93,6 +95,7 @@ class StoreReplica:
                 pass  # there is no leader: the age grows
             except QuorumError:
                 return  # the server has ended, and its context manager raises the reason
+            self._runs.forget_old(now=trio.current_time())
             await trio.sleep(CONFIRM_SECONDS)
 
     # Requests. These methods raise the errors of `quorum`.
@@ -206,18 +209,22 @@ class StoreReplica:
             if self._confirmed == -inf:
                 raise
 
-    async def read(self, read: Query[T]) -> Reply[T]:
+    async def read(self, read: QueryRequest[T]) -> Reply[T]:
         """Read the replica, and wait for a change if the request asks for that."""
         age = await self._prepare(read.consistency, read.max_stale)
-        found = self._find(read)
-        if read.after is not None and found[1] <= read.after:
+        run = self._run(read)
+        if read.after is not None and run.found[1] <= read.after:
             with trio.move_on_after(read.wait):
-                found = await self._wait_above(read, read.after, found)
+                run = await self._wait_above(read, read.after, run)
             age = self.age
-        value, index, _ = found
-        return Reply(value, index, age, known_leader=self.server.leader is not None)
+        value, index, _ = run.found
+        known_leader = self.server.leader is not None
+        return Reply(value, index, age, known_leader=known_leader, encoding=run.encoding)
 
-    def _find(self, read: Query[T]) -> Found[T]:
+    def _run(self, read: QueryRequest[Any]) -> Run:
+        return self._runs.run(read, now=trio.current_time())
+
+    def _find(self, read: QueryRequest[T]) -> Found[T]:
         """Run a query; warn once of each class of queries that keeps the server from its work."""
         began = perf_counter()
         found = self.store.find(read)
@@ -231,16 +238,16 @@ class StoreReplica:
             )
         return found
 
-    async def _wait_above(self, read: Query[T], after: int, found: Found[T]) -> Found[T]:
+    async def _wait_above(self, read: QueryRequest[Any], after: int, run: Run) -> Run:
         """Return what a read finds once its index is above `after`, or may have gone back."""
         if await self._is_unknown(after):
-            return self.store.find(read)
+            return self._run(read)
         restored = self.store.restored
-        while found[1] <= after and self.store.restored == restored:
-            await self.store.wait_change(*found[2])
+        while run.found[1] <= after and self.store.restored == restored:
+            await self.store.wait_change(*run.found[2])
             await take_turn()
-            found = self._find(read)
-        return found
+            run = self._run(read)
+        return run
 
     async def _is_unknown(self, index: int) -> bool:
         """Return true if the index is beyond the log, as after a rebuild of the cluster."""

@@ -14,7 +14,7 @@ from catalog.store.command import Command, tag_of
 from catalog.store.content import BaseTable
 from catalog.store.immutable import check_immutable
 from catalog.store.leases import ExpireRow
-from catalog.store.query import Query, Reply
+from catalog.store.query import Query, Reply, request_class
 from catalog.store.restore import PENDING_RESTORE, AppendChunk
 from catalog.store.table import Table
 from catalog.store.transactions import parts_of
@@ -68,7 +68,6 @@ class FeatureSet:
         self.commands: dict[str, type[Command[Any]]] = {
             tag_of(kind): kind for kind in (RaiseVersions, AppendChunk, ExpireRow)
         }
-        self.queries = tuple(kind for feature in features for kind in feature.queries)
         self.owners: dict[object, str] = {}
         """The name of the feature of each table, command and query; the kernel's have none."""
         for feature in features:
@@ -83,6 +82,8 @@ class FeatureSet:
                 _check_query(query)
             declared = (*feature.tables, *feature.commands, *feature.queries)
             self.owners.update(dict.fromkeys(declared, feature.name))
+        self.queries = tuple(request_class(kind) for one in features for kind in one.queries)
+        """The classes of the requests that carry the queries."""
         self._format = CommandFormat(self.commands)
         self._public = {kind for kind in self.commands.values() if not kind.internal}
 
@@ -143,11 +144,11 @@ def _check_query(kind: Any) -> None:
         )
     if dataclasses.is_dataclass(kind) or is_model(kind):
         raise ConfigError(
-            f"the query {kind.__name__} needs @attrs.frozen, to inherit the options of all "
-            f"queries. Its fields and its result may be dataclasses or models"
+            f"the query {kind.__name__} needs @attrs.frozen. "
+            f"Its fields and its result may be dataclasses or models"
         )
     _check_synchronous(kind.run)
-    _check_types(kind)
+    _check_types(request_class(kind))
 
 
 def _check_types(kind: Any) -> None:

@@ -24,7 +24,7 @@ from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
-from catalog.store.query import Query
+from catalog.store.query import Query, request_for
 from catalog.store.restore import PENDING_RESTORE
 from catalog.store.schema import Declarations, FeatureSet, check_result
 from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks, types_of
@@ -81,6 +81,7 @@ class ReplicatedStore(Store):
 
     def find(self, query: Query[T]) -> Found[T]:
         """Run a query, and note what it reads."""
+        query = request_for(query)
         reads = self.reads = {}
         self.caller = query.caller
         try:

@@ -42,7 +42,7 @@ from catalog.features.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
 from catalog.features.sessions.values import Behaviour, SessionRecord
 from catalog.store.command import Applied, Command
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 from catalog.store.schema import FeatureSet
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
@@ -59,7 +59,7 @@ CHECKS = ("c1", "c2")
 KEYS = ("a", "a/1", "a/2", "b")
 PREFIXES = ("", "a", "a/", "b", "zz")
 SESSIONS = ("s1", "s2", "s3")
-READS: tuple[Query[Any], ...] = (
+READS: tuple[QueryRequest[Any], ...] = (
     *(Lookup(name, healthy=False) for name in NAMES),
     *(GetNode(name) for name in NODES),
     *(Get(key) for key in KEYS),

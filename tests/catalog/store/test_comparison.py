@@ -84,7 +84,7 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
         await odd.do(Put("b", "y"))
         await cluster.settle()
         for consistency in Consistency:
-            assert "y" == await odd.read(Text("b", consistency=consistency))
+            assert "y" == await odd.read(Text("b"), consistency=consistency)
         async with odd.subscribe(NOTES, "key", "b") as copy:
             assert (Note("b", "y"),) == await anext(copy)
 

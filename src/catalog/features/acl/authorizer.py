@@ -33,6 +33,7 @@ from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
 from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.query import request_class
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
@@ -64,7 +65,7 @@ class Authorizer:
         self.features = {
             kind: feature.name
             for feature in node.features
-            for kind in (*feature.commands, *feature.queries, *feature.requests)
+            for kind in (*feature.commands, *map(request_class, feature.queries), *feature.requests)
         }
         """The name of the feature that declares each type of command and request."""
         self.report_only = node.config.acl.report_only
@@ -224,7 +225,9 @@ class CheckedCaller(Caller):
         """See `Caller.visible`."""
         kind = type(value)
         if kind is tuple or kind is list:
-            shown = ((one, self.visible(one)) for one in value)
+            shown = [(one, self.visible(one)) for one in value]
+            if all(new is old for old, new in shown):
+                return value  # so that its readers still share one encoding
             return kind(new for old, new in shown if new is not None or old is None)
         if kind is dict:
             named = ((name, one, self.visible(one)) for name, one in value.items())

@@ -18,7 +18,7 @@ from catalog.limits import check_name, check_optional_name, check_text
 from catalog.rpc.needs import OPEN, READ, WRITE, Access, Need, need
 from catalog.rpc.request import Answerer, Request, request
 from catalog.store.command import Applied
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 
 if TYPE_CHECKING:
     from catalog.store.content import Store
@@ -29,7 +29,7 @@ QUESTIONS_MAX: Final = 64
 
 @request(needs=need("acl", READ))
 @frozen
-class Tokens(Query[tuple[Token, ...]]):
+class Tokens(QueryRequest[tuple[Token, ...]]):
     """Return all tokens, or one; secrets are hidden from readers that may not write tokens."""
 
     accessor: str = field(default="", validator=check_optional_name)
@@ -41,7 +41,7 @@ class Tokens(Query[tuple[Token, ...]]):
 
 @request(needs=need("acl", READ))
 @frozen
-class Policies(Query[tuple[Policy, ...]]):
+class Policies(QueryRequest[tuple[Policy, ...]]):
     """Return all policies, or the one with an ID or name."""
 
     policy: str = field(default="", validator=check_optional_name)
@@ -53,7 +53,7 @@ class Policies(Query[tuple[Policy, ...]]):
 
 @request(needs=need("acl", READ))
 @frozen
-class Roles(Query[tuple[AccessRole, ...]]):
+class Roles(QueryRequest[tuple[AccessRole, ...]]):
     """Return all roles, or the one with an ID or name."""
 
     role: str = field(default="", validator=check_optional_name)

@@ -14,7 +14,7 @@ from catalog.limits import check_optional_name
 from catalog.rpc.needs import FILTERED, WRITE, Need
 from catalog.rpc.request import request
 from catalog.store.command import Command
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 from catalog.store.table import Table
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class SetCoordinates(Command[None]):
 
 @request(needs=FILTERED)
 @frozen
-class Coordinates(Query[tuple[Coordinate, ...]]):
+class Coordinates(QueryRequest[tuple[Coordinate, ...]]):
     """Return the network coordinates of all nodes, or of one."""
 
     node: str = field(default="", validator=check_optional_name)

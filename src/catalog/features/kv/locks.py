@@ -55,7 +55,7 @@ from catalog.features.sessions.table import (
 from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.request import Ask, Consistency
 from catalog.store.command import Applied, Refused
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 from quorumkit.backoff import pauses
@@ -193,7 +193,7 @@ class LiveSession(Lease):
         for scope in self._waiting:
             scope.cancel()
 
-    async def wait_news(self, query: Query[Any]) -> None:
+    async def wait_news(self, query: QueryRequest[Any]) -> None:
         """Wait until a blocking query returns, or another task gives a key back."""
         with trio.CancelScope() as scope:
             self._waiting.add(scope)
@@ -315,7 +315,7 @@ class Held(Lease):
         return applied.index
 
     @asynccontextmanager
-    async def _holding(self, keys: Sequence[str], query: Query[Any]) -> AsyncIterator[None]:
+    async def _holding(self, keys: Sequence[str], query: QueryRequest[Any]) -> AsyncIterator[None]:
         """Hold one of these keys during the block; `query` reads all of them."""
         try:
             await self._acquire_any(keys, query)
@@ -326,7 +326,7 @@ class Held(Lease):
             if self.key:
                 await self._release()
 
-    async def _acquire_any(self, keys: Sequence[str], query: Query[Any]) -> None:
+    async def _acquire_any(self, keys: Sequence[str], query: QueryRequest[Any]) -> None:
         """Wait until this task holds one of the keys."""
         pause = self._client.pauses()
         while True:

@@ -12,7 +12,7 @@ from catalog.features.kv.values import KeyValue, check_key
 from catalog.limits import check_text
 from catalog.rpc.needs import FILTERED, READ, WRITE, need
 from catalog.rpc.request import request
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 
 if TYPE_CHECKING:
     from catalog.store.content import Store
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @request(needs=need("key", READ, "key"))
 @frozen
-class Get(Query[KeyValue | None]):
+class Get(QueryRequest[KeyValue | None]):
     """Return a key with its value."""
 
     key: str = field(validator=check_key)
@@ -32,7 +32,7 @@ class Get(Query[KeyValue | None]):
 
 @request(needs=need("key", WRITE, "key"))
 @frozen
-class IsDelayed(Query[bool]):
+class IsDelayed(QueryRequest[bool]):
     """Return true during the lock delay of a key."""
 
     key: str = field(validator=check_key)
@@ -44,7 +44,7 @@ class IsDelayed(Query[bool]):
 
 @request(needs=FILTERED)
 @frozen
-class Keys(Query[tuple[str, ...]]):
+class Keys(QueryRequest[tuple[str, ...]]):
     """Return the keys that start with a prefix."""
 
     prefix: str = field(default="", validator=check_text)
@@ -67,7 +67,7 @@ class Keys(Query[tuple[str, ...]]):
 
 @request(needs=FILTERED)
 @frozen
-class Items(Query[tuple[KeyValue, ...]]):
+class Items(QueryRequest[tuple[KeyValue, ...]]):
     """Return the keys that start with a prefix, with their values."""
 
     prefix: str = field(default="", validator=check_text)

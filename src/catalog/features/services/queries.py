@@ -25,7 +25,7 @@ from catalog.limits import check_name, check_optional_name, mapping_field, secon
 from catalog.rpc.needs import FILTERED
 from catalog.rpc.request import Answerer, request
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.query import Query, Reply
+from catalog.store.query import QueryRequest, Reply
 
 if TYPE_CHECKING:
     from catalog.store.content import Store
@@ -38,7 +38,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 @frozen
-class ServiceQuery(Query[T_co]):
+class ServiceQuery(QueryRequest[T_co]):
     """A query whose result can have instances of both kinds of replication."""
 
     replication: str = field(default="", kw_only=True, validator=in_(("", *REPLICATIONS)))

@@ -24,7 +24,7 @@ from catalog.rpc.needs import FILTERED, WRITE, Need
 from catalog.rpc.request import Answerer, Request, request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Command, Refusal, Refuse
-from catalog.store.query import Query
+from catalog.store.query import QueryRequest
 from catalog.store.table import Table
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ class DestroySession(Command[None]):
 
 @request(needs=FILTERED)
 @frozen
-class Sessions(Query[tuple[SessionRecord, ...]]):
+class Sessions(QueryRequest[tuple[SessionRecord, ...]]):
     """Return all sessions, or those of one node."""
 
     node: str = field(default="", validator=check_optional_name)
@@ -157,7 +157,7 @@ class Sessions(Query[tuple[SessionRecord, ...]]):
 
 @request(needs=FILTERED)
 @frozen
-class GetSession(Query[SessionRecord | None]):
+class GetSession(QueryRequest[SessionRecord | None]):
     """Return a session."""
 
     session: str = field(validator=check_name)

@@ -28,7 +28,7 @@ from catalog import (
     Transaction,
     open_node,
 )
-from catalog.extend import READ, WRITE, Answerer, Need, Part, Request, answers, request
+from catalog.extend import READ, WRITE, Answerer, Need, Part, Request, answers, request, request_for
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.features.services.queries import Nodes
 from catalog.store.write import Write
@@ -252,7 +252,7 @@ async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clo
             await node.with_token(ROOT).do(Add(Note("b", "blue")))
 
         nursery.start_soon(revoke_and_add)
-        assert await reader.read(Names(after=index)) == ("a",)
+        assert await reader.read(request_for(Names(), after=index)) == ("a",)
 
 
 async def test_a_transaction_that_loses_its_answer_and_its_permission_is_in_doubt(autojump_clock):

@@ -19,7 +19,7 @@ from catalog.features.services.commands import RegisterCheck, RegisterNode, SetN
 from catalog.features.services.values import CheckState, Node
 from catalog.features.sessions.table import DestroySession, RenewSession
 from catalog.store.command import Refused
-from catalog.store.query import Query, Reply
+from catalog.store.query import QueryRequest, Reply
 from catalog.store.transactions import Batch
 from catalog.store.write import Write
 from tests.catalog.stores import Registry
@@ -60,7 +60,7 @@ class Catalog(api.Catalog):
                     self.lose_answers -= 1
                     raise Indeterminate("lost")
                 return applied
-            case Query():
+            case QueryRequest():
                 with trio.move_on_after(request.wait):
                     while request.after is not None and self.find(request).index <= request.after:
                         await self._wakeup.wait()

@@ -15,8 +15,8 @@ from urllib.parse import quote
 import httpx
 from attrs import frozen
 
-from catalog import Applied, Command, Query, Transaction
-from catalog.extend import Request, Write
+from catalog import Applied, Command, Transaction
+from catalog.extend import QueryRequest, Request, Write
 from catalog.features.acl.requests import ChangeAccess, Policies, Roles, Tokens
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
 from catalog.features.acl.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
@@ -65,7 +65,7 @@ class Item:
     kind: str
     name: str
     writes: Sequence[Request[Applied]]
-    read: Query[Any]
+    read: QueryRequest[Any]
     matches: Callable[[Any], bool]
     """Returns whether the result of `read` is what Consul has."""
 

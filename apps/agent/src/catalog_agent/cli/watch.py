@@ -12,7 +12,7 @@ import trio
 from attrs import evolve, frozen
 
 import catalog
-from catalog import Query
+from catalog.extend import QueryRequest
 from catalog.features.kv.values import KeyChange
 from catalog.features.services.queries import Checks, Nodes, Services
 from catalog.features.services.values import View
@@ -156,7 +156,11 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Upd
 
 async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
     """Yield all services, nodes or checks, and again whenever one of them changes."""
-    reads: dict[str, Query[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
+    reads: dict[str, QueryRequest[Any]] = {
+        "services": Services(),
+        "nodes": Nodes(),
+        "checks": Checks(),
+    }
     read, shown, first = reads[kind], None, True
     while True:
         reply = await (client.ask(read) if first else _ask_until_answered(client, read))
@@ -168,7 +172,7 @@ async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update
         read = evolve(read, after=reply.index)
 
 
-async def _ask_until_answered(client: catalog.Catalog, read: Events | Query[Any]) -> Any:
+async def _ask_until_answered(client: catalog.Catalog, read: Events | QueryRequest[Any]) -> Any:
     """Ask for the next change; while the agent or the servers are away, wait for their return."""
     while True:
         try:

@@ -12,8 +12,8 @@ from typing import Any, Final, TypeVar
 
 from attrs import evolve, has
 
-from catalog import Applied, Command, Consistency, Query, Reply
-from catalog.extend import Write
+from catalog import Applied, Command, Consistency, Reply
+from catalog.extend import QueryRequest, Write
 from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.unchecked import evolve_unchecked
@@ -33,15 +33,15 @@ WAIT_SPREAD: Final = 1 / 16
 do not all return together. Consul uses the same number."""
 
 
-async def read(call: HttpRequest, request: Query[T]) -> tuple[T, Headers]:
+async def read(call: HttpRequest, request: QueryRequest[T]) -> tuple[T, Headers]:
     """Return the result of a read, and the headers for its response."""
     reply = await call.ask(_with_options(call, request))
     return reply.value, _headers(call.options, request, reply)
 
 
-def _with_options(call: HttpRequest, request: Query[T]) -> Query[T]:
+def _with_options(call: HttpRequest, request: QueryRequest[T]) -> QueryRequest[T]:
     options = call.options
-    wanted: Query[Any] = request
+    wanted: QueryRequest[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
         wanted = evolve(request, max_age=options.max_age)
     if options.replication and isinstance(wanted, ServiceQuery):
@@ -54,7 +54,7 @@ def _with_options(call: HttpRequest, request: Query[T]) -> Query[T]:
     return evolve_unchecked(wanted, consistency=Consistency.STALE) if options.stale else wanted
 
 
-def _headers(options: Options, request: Query[T], reply: Reply[T]) -> Headers:
+def _headers(options: Options, request: QueryRequest[T], reply: Reply[T]) -> Headers:
     headers = read_headers(
         index=reply.index,
         known_leader=reply.known_leader,
@@ -72,7 +72,7 @@ def _headers(options: Options, request: Query[T], reply: Reply[T]) -> Headers:
 
 async def respond_list(
     call: HttpRequest,
-    request: Query[T],
+    request: QueryRequest[T],
     objects: Callable[[T], Iterable[Any]],
     fields: Fields,
     *,

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from attrs import field, frozen
 from attrs.validators import ge, max_len
 
-from catalog import Consistency, Query
-from catalog.extend import FILTERED, WRITE, Answerer, Request, need, request
+from catalog import Consistency
+from catalog.extend import FILTERED, WRITE, Answerer, QueryRequest, Request, need, request
 from catalog.features.services.checks import Status
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.values import SessionRecord
@@ -35,7 +35,7 @@ AGENT_PROBLEMS_MAX: Final = 8
 
 @request(needs=FILTERED)
 @frozen(kw_only=True)
-class History(Query[tuple[HistoryEvent, ...]]):
+class History(QueryRequest[tuple[HistoryEvent, ...]]):
     """Return the latest events that meet all given conditions, the newest first."""
 
     kind: HistoryKind | None = None
@@ -62,7 +62,7 @@ class History(Query[tuple[HistoryEvent, ...]]):
 
 @request(needs=FILTERED)
 @frozen
-class InstancesAt(Query[tuple[PastInstance, ...]]):
+class InstancesAt(QueryRequest[tuple[PastInstance, ...]]):
     """Return the instances at an earlier time; `ValueError` if the history begins later."""
 
     time_ms: int

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import PermissionDenied, Query, Reply
-from catalog.extend import FILTERED, READ, Need, request
+from catalog import PermissionDenied, Reply
+from catalog.extend import FILTERED, READ, Need, QueryRequest, request
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.services.queries import arranged
 from catalog.features.services.table import SERVICE_TABLE
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @request(needs=FILTERED)
 @frozen
-class Queries(Query[tuple[PreparedQuery, ...]]):
+class Queries(QueryRequest[tuple[PreparedQuery, ...]]):
     """Return all prepared queries."""
 
     def run(self, db: Store) -> tuple[PreparedQuery, ...]:
@@ -37,7 +37,7 @@ class Queries(Query[tuple[PreparedQuery, ...]]):
 
 
 @frozen
-class GetQuery(Query[PreparedQuery | None]):
+class GetQuery(QueryRequest[PreparedQuery | None]):
     """Return a prepared query."""
 
     query: str = field(validator=check_name)
@@ -54,7 +54,7 @@ class GetQuery(Query[PreparedQuery | None]):
 
 @request(needs=FILTERED)
 @frozen
-class ExecuteQuery(Query[QueryResult | None]):
+class ExecuteQuery(QueryRequest[QueryResult | None]):
     """Execute a prepared query; `None`: there is none with this id or name."""
 
     query: str = field(validator=check_name)
@@ -102,7 +102,7 @@ def result_of(reply: Reply[QueryResult | None]) -> QueryResult | None:
 
 @request(needs=FILTERED)
 @frozen
-class ExplainQuery(Query[PreparedQuery | None]):
+class ExplainQuery(QueryRequest[PreparedQuery | None]):
     """Return the prepared query that a name selects, with its template filled in."""
 
     query: str = field(validator=check_name)
@@ -114,7 +114,7 @@ class ExplainQuery(Query[PreparedQuery | None]):
 
 @request(needs=FILTERED)
 @frozen
-class RunQuery(Query[tuple[Instance, ...]]):
+class RunQuery(QueryRequest[tuple[Instance, ...]]):
     """Return the instances that a query selects, unsorted; the query belongs to another cluster."""
 
     service: QueryService = field(validator=instance_of(QueryService))

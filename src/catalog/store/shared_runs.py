@@ -1,0 +1,113 @@
+"""Equal queries share one run on a server, whoever sends them.
+
+A change wakes all readers of a query at once. The first one runs the query, and the others get the
+same result, with the same encoding.
+
+A result can depend on the reader's permissions (`Table.visible`). So a run notes the questions that
+it asks about its reader. Another reader gets the result only if it gives the same answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from typing import Any, Final, TypeAlias, cast
+
+from attrs import frozen
+
+from catalog.rpc.codec import Deferred, dumps
+from catalog.rpc.needs import UNRESTRICTED, Caller
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.query import QueryRequest, UserQueryRequest
+from catalog.store.store import Found, ReplicatedStore
+
+RUNS_MAX: Final = 256
+"""The runs that a server keeps; a further one replaces the oldest."""
+KEEP_SECONDS: Final = 5.0
+"""A run is forgotten after this time. Its readers come together, shortly after a change."""
+
+Question: TypeAlias = tuple[Callable[[Caller], object], object]
+"""Something that a query has asked about its reader, and the answer."""
+
+
+@frozen
+class Run:
+    """The result of a query, and the circumstances under which it was found."""
+
+    found: Found[Any]
+    encoding: Deferred | None = None
+    """The result as bytes, once the first reader has needed these."""
+    questions: tuple[Question, ...] = ()
+    applied: int = 0
+    time: float = 0.0
+
+
+class _Interviewed:
+    """Stands for the reader of a query, and notes each question about it."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self.questions: list[Question] = []
+
+    def __getattr__(self, name: str) -> Any:
+        if not callable(getattr(self._caller, name)):
+            return self._ask(lambda caller: getattr(caller, name))
+        return lambda *args: self._ask(lambda caller: getattr(caller, name)(*args))
+
+    def _ask(self, question: Callable[[Caller], object]) -> object:
+        answer = question(self._caller)
+        self.questions.append((question, answer))
+        return answer
+
+
+class SharedRuns:
+    """The latest runs of queries on one store."""
+
+    def __init__(
+        self, store: ReplicatedStore, find: Callable[[QueryRequest[Any]], Found[Any]]
+    ) -> None:
+        self._store = store
+        self._find = find
+        self._runs: dict[Hashable, Run] = {}
+        """By query, the oldest first."""
+
+    def run(self, query: QueryRequest[Any], *, now: float) -> Run:
+        """Return a current run of a query."""
+        if query.after is None and not isinstance(query, UserQueryRequest):
+            return Run(self._find(query))  # our own lookups cost less than the search for a run
+        caller = query.caller
+        fields = dumps(query.without_options())
+        for_all = type(query), fields, caller is UNRESTRICTED, self._store.restored
+        for_equals = for_all, caller.fingerprint
+        run = self._runs.get(for_equals) or self._runs.get(for_all)
+        if run is None or not self._is_valid(run, query):
+            run = self._run_anew(query, now)
+            self._runs.pop(for_equals, None)
+            self._runs.pop(for_all, None)
+            self._runs[for_equals if run.questions else for_all] = run
+            if len(self._runs) > RUNS_MAX:
+                del self._runs[next(iter(self._runs))]
+        return run
+
+    def forget_old(self, *, now: float) -> None:
+        """Release the results that no reader is likely to ask for."""
+        self._runs = {key: run for key, run in self._runs.items() if now - run.time < KEEP_SECONDS}
+
+    def _run_anew(self, query: QueryRequest[Any], now: float) -> Run:
+        reader = _Interviewed(query.caller)
+        if query.caller is not UNRESTRICTED:
+            query = evolve_unchecked(query, caller=cast("Caller", reader))
+        found = self._find(query)
+        encoding = Deferred(found[0], query.value_type)
+        return Run(found, encoding, tuple(reader.questions), self._store.applied, now)
+
+    def _is_valid(self, run: Run, query: QueryRequest[Any]) -> bool:
+        # A reader that waits is interested only in changes of the rows that the query has read.
+        # Any other reader may ask for `db.clock`, for example, which each log entry changes.
+        follows_rows = query.after is not None and isinstance(query, UserQueryRequest)
+        if run.applied != self._store.applied and not (follows_rows and self._has_same_rows(run)):
+            return False
+        return all(question(query.caller) == answer for question, answer in run.questions)
+
+    def _has_same_rows(self, run: Run) -> bool:
+        db, (_, index, topics) = self._store, run.found
+        return all(db[db.tables[name]].index_of(*group) <= index for name, *group in topics)
