@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import threading
+from time import monotonic
 
 import trio
 
@@ -23,6 +25,8 @@ class Leased:
         self._clock = trio.lowlevel.current_clock()
         self._process = os.getpid()
         self._is_over = False
+        self._ended = threading.Event()
+        """Wakes the threads in `wait_until_over`."""
 
     def seconds_left(self) -> float:
         """Return the time until the deadline; 0 if the lease is over."""
@@ -34,3 +38,10 @@ class Leased:
     def end(self) -> None:
         """End the lease before its deadline."""
         self._is_over = True
+        self._ended.set()
+
+    def wait_until_over(self, seconds: float) -> None:
+        """Block this thread until the lease is over, but at most for so many seconds."""
+        end = monotonic() + seconds
+        while (pause := min(end - monotonic(), self.seconds_left())) > 0:
+            self._ended.wait(min(pause, threading.TIMEOUT_MAX))

@@ -63,3 +63,22 @@ def lease_ends_with_the_cancellation(patch):
 def lease_without_a_clock(patch):
     """A token is valid until the trio thread says otherwise."""
     patch.setattr(Leased, "seconds_left", lambda lease: 0.0 if lease._is_over else 1.0)
+
+
+FAIRNESS = "tests/quorum/batteries/test_fair_locks.py::"
+
+
+@broken(Named(FAIRNESS + "test_copies_that_work_in_a_loop_take_turns"))
+def lock_ignores_its_queue(patch):
+    """Grants a free lock to the first caller that asks, although others have waited longer."""
+    patch.setattr(lock, "takewhile", lambda _is_ahead, _waiters: ())
+
+
+@broken(Named(FAIRNESS + "test_a_waiter_that_gives_up_delays_nobody"))
+def cancelled_waiter_keeps_its_place(patch):
+    """Leaves a cancelled waiter in the queue."""
+
+    async def sabotaged(_reference):
+        pass
+
+    patch.setattr(lock._LockReference, "stop_waiting", sabotaged)

@@ -72,6 +72,18 @@ class Dict(Generic[K, V]):
         """Return a key's value, or None."""
         return self.items.get(key)
 
+    def keys(self) -> list[K]:
+        """Return all keys."""
+        return list(self.items)
+
+    def values(self) -> list[V]:
+        """Return all values."""
+        return list(self.items.values())
+
+    def to_dict(self) -> dict[K, V]:
+        """Return all keys with their values."""
+        return dict(self.items)
+
     def __contains__(self, key: K) -> bool:
         return key in self.items
 
@@ -99,6 +111,10 @@ class Set(Generic[V]):
         was_there = item in self.items
         self.items.pop(item, None)
         return was_there
+
+    def to_list(self) -> list[V]:
+        """Return all items, in the order in which they were added."""
+        return list(self.items)
 
     def __contains__(self, item: V) -> bool:
         return item in self.items
@@ -148,6 +164,10 @@ class Queue(Generic[V]):
         """Undo `take`: add these items at the front, and return the new length."""
         self.items.extendleft(reversed(items))
         return len(self.items)
+
+    def to_list(self) -> list[V]:
+        """Return all items from the front to the end, without taking them."""
+        return list(self.items)
 
     def __len__(self) -> int:
         return len(self.items)

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from inspect import iscoroutine
-from logging import ERROR, WARNING
+from logging import ERROR, INFO, WARNING
 from math import inf
 from threading import get_ident
 from typing import Any, Final, TypeAlias, overload
@@ -45,6 +45,8 @@ from quorumkit.nursery import background_tasks
 
 AsyncJob: TypeAlias = Callable[[Token], Awaitable[object]]
 ThreadJob: TypeAlias = Callable[[Token], object]
+Turn: TypeAlias = Callable[[], AbstractAsyncContextManager[Token]]
+"""Calls `hold` with the arguments of an election."""
 
 RESTART_SECONDS: Final = 5.0
 """The pause after a job of `leading` has failed, in which other processes get their turn."""
@@ -79,9 +81,9 @@ def lead(
     """
     turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
     if not is_blocking(lock):
-        return _lead_in_task(turn, job) if isinstance(lock, Facade) else _lead(turn, job)
+        return (_lead_in_task if isinstance(lock, Facade) else _lead)(turn, job, name)
     while True:
-        with _logging_errors(), turn() as token:
+        with _logging_errors(), turn() as token, _logging_leadership(name, token):
             _call(job, token)
             return None
         time.sleep(EXPIRY_MARGIN)
@@ -138,37 +140,48 @@ def leading(
         return Opening(enter)
     turn = partial(hold, lock, name=name, holder=holder, lease=lease)
     if isinstance(lock, Facade):
-        return AsyncOpening(lambda _: _asyncio_task(partial(_keep_leading, turn, _in_task(job))))
-    return _trio_task(partial(_keep_leading, turn, job))
+        keep_leading = partial(_keep_leading, turn, _in_task(job), name)
+        return AsyncOpening(lambda _: _asyncio_task(keep_leading))
+    return _trio_task(partial(_keep_leading, turn, job, name))
 
 
-async def _lead(turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob) -> None:
+async def _lead(turn: Turn, job: AsyncJob, name: str | None) -> None:
     while True:
         with _logging_errors():
             async with turn() as token:
-                await job(token)
+                with _logging_leadership(name, token):
+                    await job(token)
                 return
         await _sleep(EXPIRY_MARGIN)
 
 
-async def _lead_in_task(
-    turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob
-) -> None:
+async def _lead_in_task(turn: Turn, job: AsyncJob, name: str | None) -> None:
     """Lead under asyncio, where earlier cancellations of the caller must not count."""
-    await asyncio.create_task(_lead(turn, _in_task(job)))
+    await asyncio.create_task(_lead(turn, _in_task(job), name))
 
 
-async def _keep_leading(
-    turn: Callable[[], AbstractAsyncContextManager[Token]], job: AsyncJob
-) -> None:
+async def _keep_leading(turn: Turn, job: AsyncJob, name: str | None) -> None:
     async def run_and_stay(token: Token) -> None:
         await job(token)
         await _sleep(inf)
 
     while True:
         with suppress(Exception):  # it has been logged
-            await _lead(turn, run_and_stay)
+            await _lead(turn, run_and_stay, name)
         await _sleep(RESTART_SECONDS)
+
+
+@contextmanager
+def _logging_leadership(name: str | None, token: Token) -> Iterator[None]:
+    """Log when this process begins to lead, and when that ends for whatever reason."""
+    lock = "the lock" if name is None else f"the lock {name!r}"
+    text = "this process now leads: it holds %(lock)s with the token %(token)s"
+    log_event(INFO, "leading_began", text, lock=lock, token=int(token))
+    try:
+        yield
+    finally:
+        text = "this process no longer leads: it held %(lock)s with the token %(token)s"
+        log_event(INFO, "leading_ended", text, lock=lock, token=int(token))
 
 
 @contextmanager

@@ -11,6 +11,9 @@ shortly before another client can acquire the lock. A thread cannot be cancelled
 **The fencing token** makes the lock safe. It increases with each holder. Send it with each request
 to the protected resource, which must reject tokens below the highest one it has seen.
 
+**Waiters form a queue,** and get the lock in the order of their requests. A waiter renews its place
+as a holder renews its lease, so the others can pass a waiter that has died.
+
 **A recovered cluster** may have forgotten a holder, which runs on until its lease ends. So `hold`
 starts no block for `RECOVERY_WAIT` after the recovery. A client renews often enough to notice the
 recovery in that time, however long its lease is. All tokens from before are revoked, and the new
@@ -19,14 +22,17 @@ ones are higher.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     asynccontextmanager,
+    contextmanager,
     suppress,
 )
-from functools import partial
+from itertools import takewhile
+from logging import WARNING
+from math import inf
 from typing import Any, Final, Self, TypeAlias, overload
 
 import trio
@@ -44,6 +50,7 @@ from quorum import (
     Unavailable,
     command,
 )
+from quorum.log import log_event
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers
@@ -68,8 +75,9 @@ RECOVERY_WAIT: Final = LEASE
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
 
-WAIT_SECONDS_MAX: Final = LEASE
-"""The longest pause of a waiter. It may miss that a long lease has given way to a short one."""
+PLACE_SECONDS_MAX: Final = 15.0
+"""A waiter's place in the queue lasts for its lease, but at most this long. All replicas must agree
+on this number, so never change it."""
 
 RETRY_SECONDS: Final = 0.25
 """The pause after a request has failed. A server whose state differs refuses without any delay."""
@@ -107,6 +115,14 @@ class Token(int, Leased):
                 f"renewed in time: another holder may be running: begin again"
             )
 
+    def wait(self, seconds: float = inf) -> None:
+        """Sleep in a thread, but raise `LeaseLost` as soon as the lock is no longer held.
+
+        Use it in place of `time.sleep`, so that a job stops at once when its program does.
+        """
+        self.wait_until_over(seconds)
+        self.check()
+
 
 @define
 class Lock:
@@ -120,18 +136,39 @@ class Lock:
     """End of the lease, in cluster time."""
     recovered_at: float | None = None
     """The cluster time of the cluster's last recovery."""
+    waiters: dict[int, float] = field(factory=dict)
+    """The queue: each waiter's ticket, and the cluster time from which others may pass it."""
 
     @command
     def acquire(self, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
-        """Take the lock if it is free, or its lease has ended.
+        """Take the lock if it is free or its lease has ended, unless other callers wait for it.
 
         Return `(token, 0)` on success, or else `(0, seconds until the current lease expires)`.
         Just after a recovery it is `(token, seconds for which a forgotten holder may still run)`.
         """
-        if self.token and at.time < self.until:
-            return 0, self.until - at.time
-        self.token, self.holder, self.until = at.index, holder, at.time + lease
-        return self.token, _recovery_wait(self.recovered_at, at)
+        return self._acquire(0, holder, lease, at)
+
+    @command
+    def acquire_in_turn(
+        self, ticket: int, holder: str, lease: float, at: Moment = NOW
+    ) -> tuple[int, float, int]:
+        """Like `acquire`, but a caller that does not get the lock keeps a place in the queue.
+
+        The third result is the ticket for that place, or 0 with the lock. Pass 0 at first, and then
+        repeat the call with the ticket well within `lease` and `PLACE_SECONDS_MAX`.
+        """
+        ticket = ticket or at.index
+        # A waiter that is only a little late keeps its place, unless another one passes it.
+        long_ago = at.time - PLACE_SECONDS_MAX
+        self.waiters = {each: end for each, end in self.waiters.items() if end > long_ago}
+        self.waiters[ticket] = at.time + min(lease, PLACE_SECONDS_MAX)
+        token, left = self._acquire(ticket, holder, lease, at)
+        return token, left, 0 if token else ticket
+
+    @command
+    def stop_waiting(self, ticket: int) -> None:
+        """Give up a place in the queue."""
+        self.waiters.pop(ticket, None)
 
     @command
     def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
@@ -150,8 +187,26 @@ class Lock:
         return True
 
     def is_free(self) -> bool:
-        """Return True if the lock has no holder. An expired lease still counts as held."""
-        return not self.token
+        """Return True if the lock has no holder and no waiter. An expired one still counts."""
+        return not self.token and not self.waiters
+
+    def is_turn_of(self, ticket: int) -> bool:
+        """Return True if the lock has no holder, and no waiter is ahead of this ticket."""
+        return not self.token and next(iter(self.waiters), ticket) == ticket
+
+    def _acquire(self, ticket: int, holder: str, lease: float, at: Moment) -> tuple[int, float]:
+        ahead = list(takewhile(lambda each: each != ticket, self.waiters))
+        held_until = self.until if self.token else 0.0
+        blocked_until = max([held_until, *(self.waiters[each] for each in ahead)])
+        if at.time < blocked_until:
+            return 0, blocked_until - at.time
+        for each in (*ahead, ticket):
+            self.waiters.pop(each, None)
+        self.token, self.holder, self.until = at.index, holder, at.time + lease
+        return self.token, _recovery_wait(self.recovered_at, at)
+
+    def _has_expired(self, at: Moment) -> bool:
+        return self.until <= at.time and all(end <= at.time for end in self.waiters.values())
 
     def _after_recovery(self, at: Moment) -> None:
         self.recovered_at = at.time
@@ -161,7 +216,7 @@ class Lock:
 
 @define
 class Locks:
-    """Named locks, which are created on demand and deleted on release."""
+    """Named locks, which are created on demand and deleted when they are free again."""
 
     held: dict[str, Lock] = field(factory=dict)
     recovered_at: float | None = None
@@ -170,10 +225,21 @@ class Locks:
     @command
     def acquire(self, name: str, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
         """See `Lock.acquire`."""
-        for over in [each for each, lock in self.held.items() if lock.until <= at.time]:
-            del self.held[over]  # its lease has expired
-        lock = self.held.setdefault(name, Lock(recovered_at=self.recovered_at))
-        return lock.acquire(holder, lease, at)
+        return self._lock_for(name, at).acquire(holder, lease, at)
+
+    @command
+    def acquire_in_turn(
+        self, name: str, ticket: int, holder: str, lease: float, at: Moment = NOW
+    ) -> tuple[int, float, int]:
+        """See `Lock.acquire_in_turn`."""
+        return self._lock_for(name, at).acquire_in_turn(ticket, holder, lease, at)
+
+    @command
+    def stop_waiting(self, name: str, ticket: int) -> None:
+        """See `Lock.stop_waiting`."""
+        if name in self.held:
+            self.held[name].stop_waiting(ticket)
+            self._delete_if_free(name)
 
     @command
     def renew(self, name: str, token: int, lease: float, at: Moment = NOW) -> bool:
@@ -185,12 +251,26 @@ class Locks:
         """See `Lock.release`."""
         if name not in self.held or not self.held[name].release(token):
             return False
-        del self.held[name]
+        self._delete_if_free(name)
         return True
 
     def is_free(self, name: str) -> bool:
         """See `Lock.is_free`."""
         return name not in self.held
+
+    def is_turn_of(self, name: str, ticket: int) -> bool:
+        """See `Lock.is_turn_of`."""
+        return name not in self.held or self.held[name].is_turn_of(ticket)
+
+    def _lock_for(self, name: str, at: Moment) -> Lock:
+        """Delete the locks that have expired. Return this one, which is created if necessary."""
+        for expired in [each for each, lock in self.held.items() if lock._has_expired(at)]:  # noqa: SLF001 - of this module
+            del self.held[expired]
+        return self.held.setdefault(name, Lock(recovered_at=self.recovered_at))
+
+    def _delete_if_free(self, name: str) -> None:
+        if self.held[name].is_free():
+            del self.held[name]
 
     def _after_recovery(self, at: Moment) -> None:
         self.recovered_at = at.time
@@ -220,26 +300,53 @@ class _LockReference:
         self._holder, self.lease = holder, lease
         self.period = (min(lease, RECOVERY_WAIT) if isinstance(lock, Client) else lease) / 3
         """Seconds between two renewals."""
+        self._ticket = 0
+        """This caller's place in the queue; 0 if it has none."""
 
     def trusted_until(self, asked: float) -> float:
         """Return the time until which a lease lasts at least, if it was asked for at `asked`."""
         return asked + self.lease * TRUSTED - STAMP_SECONDS
 
     async def acquire(self) -> tuple[int, float]:
-        """See `Lock.acquire`. A caller that is cancelled takes nothing."""
-        while True:
-            with suppress(Indeterminate, Unavailable):  # an outage does not fail the caller
-                token, left = await self._lock.do_or_undo(self._try, self._give_back)
-                return token, left
-            await trio.sleep(RETRY_SECONDS)
+        """Take the lock, or a place in its queue; see `Lock.acquire` for the result.
 
-    async def wait_free(self, seconds: float) -> None:
-        """Wait until the lock is released, or until a lease of so many seconds has ended."""
-        seconds = min(seconds, WAIT_SECONDS_MAX) + EXPIRY_MARGIN
-        with trio.move_on_after(seconds), suppress(Indeterminate, Unavailable):
-            async for is_free in self._lock.watch(self._kind.is_free, *self._names):
-                if is_free:
+        A caller that is cancelled takes nothing. An outage does not fail the caller.
+        """
+        has_warned = False
+        while True:
+            try:
+                token, left, self._ticket = await self._lock.do_or_undo(self._try, self._give_back)
+            except (Indeterminate, Unavailable) as error:
+                if not has_warned:
+                    text = (
+                        "%(holder)s cannot ask for a lock, and keeps trying. Check that most "
+                        "servers run, and that their addresses are right: %(error)s"
+                    )
+                    log_event(
+                        WARNING, "lock_unreachable", text, holder=self._holder, error=str(error)
+                    )
+                has_warned = True
+                await trio.sleep(RETRY_SECONDS)
+            else:
+                return token, left
+
+    async def wait_for_turn(self, seconds: float) -> None:
+        """Wait for this caller's turn, at most `seconds`, or until its place must be renewed."""
+        if self._ticket:
+            seconds = min(seconds, self.lease / 3, PLACE_SECONDS_MAX / 3)
+            answers = self._lock.watch(self._kind.is_turn_of, *self._names, self._ticket)
+        else:
+            seconds = min(seconds, PLACE_SECONDS_MAX)  # a long lease may give way to a short one
+            answers = self._lock.watch(self._kind.is_free, *self._names)
+        with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Indeterminate, Unavailable):
+            async for is_turn in answers:
+                if is_turn:
                     return
+
+    async def stop_waiting(self) -> None:
+        """Give up this caller's place in the queue, if it has one."""
+        if self._ticket:
+            await self._do_eventually(self._kind.stop_waiting, self._ticket)
 
     async def renew(self, token: int) -> bool:
         """See `Lock.renew`. It is harmless to repeat, so this continues until it has an answer."""
@@ -249,29 +356,70 @@ class _LockReference:
             await trio.sleep(min(RETRY_SECONDS, self.period))
 
     async def release(self, token: int) -> None:
-        """Release the lock. Unless a majority answers soon, that continues in the background."""
-        give_back = partial(self._give_back, acquired=(token, 0.0))
-        try:
+        """Release the lock."""
+        await self._do_eventually(self._kind.release, token)
+
+    async def release_after_block(self, token: Token) -> None:
+        """Release the lock in the background, when its block in asyncio or a thread has ended."""
+
+        async def release(lock: Any) -> None:
+            while token.is_used_elsewhere:  # noqa: ASYNC110 - another thread changes it
+                await trio.sleep(EXPIRY_MARGIN)
+            await lock.do(self._kind.release, *self._names, int(token))
+
+        with trio.move_on_after(EXPIRY_MARGIN, shield=True), _ignoring_failure():
+            await self._lock.do_or_undo(release, _leave_as_it_is)
+
+    async def _do_eventually(self, command: Callable[..., object], number: int) -> None:
+        """Send a command even if cancelled. In an outage, that continues in the background."""
+
+        async def send(lock: Any) -> None:
+            await lock.do(command, *self._names, number)
+
+        with _ignoring_failure():
             with (
                 trio.move_on_after(RELEASE_SECONDS, shield=True),
                 suppress(Indeterminate, Unavailable),
             ):
-                await give_back(self._lock)  # `do_or_undo` would queue it behind all waiters
+                await send(self._lock)  # `do_or_undo` would queue it behind all waiters
                 return
             with trio.move_on_after(RETRY_SECONDS, shield=True):
-                await self._lock.do_or_undo(give_back, _leave_as_it_is)
-        except ClusterRecovered:
-            raise  # a client is told only once
-        except QuorumError:
-            pass
+                await self._lock.do_or_undo(send, _leave_as_it_is)
 
-    async def _try(self, lock: Any) -> tuple[int, float]:
-        token, left = await lock.do(self._kind.acquire, *self._names, self._holder, self.lease)
-        return token, left
+    async def _try(self, lock: Any) -> tuple[int, float, int]:
+        """Make one attempt; see `Lock.acquire_in_turn` for the result.
 
-    async def _give_back(self, lock: Any, acquired: tuple[int, float]) -> None:
-        if acquired[0]:
-            await lock.do(self._kind.release, *self._names, acquired[0])
+        Servers of quorumkit 0.3 have no queue. While the cluster has one of them, it refuses
+        `acquire_in_turn` after a delay, and the waiters race. So `acquire` is tried first.
+        """
+        kind, names, terms = self._kind, self._names, (self._holder, self.lease)
+        if self._ticket:
+            token, left, ticket = await lock.do(kind.acquire_in_turn, *names, self._ticket, *terms)
+            return token, left, ticket
+        token, left = await lock.do(kind.acquire, *names, *terms)
+        ticket = 0
+        if not token:
+            with suppress(TypeError, ValueError):
+                token, left, ticket = await lock.do(kind.acquire_in_turn, *names, 0, *terms)
+        return token, left, ticket
+
+    async def _give_back(self, lock: Any, result: tuple[int, float, int]) -> None:
+        token, _, ticket = result
+        if token:
+            await lock.do(self._kind.release, *self._names, token)
+        elif ticket:
+            await lock.do(self._kind.stop_waiting, *self._names, ticket)
+
+
+@contextmanager
+def _ignoring_failure() -> Iterator[None]:
+    """Ignore that something could not be given back, because it expires anyway."""
+    try:
+        yield
+    except ClusterRecovered:
+        raise  # a client is told only once
+    except QuorumError:
+        pass
 
 
 async def _leave_as_it_is(_lock: object, _result: None) -> None:
@@ -289,8 +437,9 @@ def hold(
 def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE) -> Any:
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
-    A caller that is cancelled while it waits takes nothing. The lock is released only after the
-    block has ended. During an outage, the release follows when a majority answers again.
+    Callers get the lock in the order of their requests. A caller that is cancelled while it waits
+    takes nothing, and delays no other. The lock is released only after the block has ended.
+    During an outage, the release follows when a majority answers again.
     The lock is not reentrant: a block that asks for it again waits for ever.
 
     With `quorum.blocking` write a plain `with`. A thread cannot be cancelled, so it calls
@@ -330,7 +479,10 @@ async def _hold(
 ) -> AsyncIterator[Token]:
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
     one = _LockReference(lock, name, holder, lease)
-    number, asked = await _acquire(one)
+    try:
+        number, asked = await _acquire(one)
+    finally:
+        await one.stop_waiting()
     token = Token(number, one.trusted_until(asked))
     until_the_end = trio.CancelScope(shield=True)
     try:
@@ -344,7 +496,9 @@ async def _hold(
             token.check()
     finally:
         token.end()
-        if not token.is_used_elsewhere:
+        if token.is_used_elsewhere:
+            await one.release_after_block(token)
+        else:
             await one.release(number)
 
 
@@ -354,7 +508,7 @@ async def _acquire(lock: _LockReference) -> tuple[int, float]:
         asked = trio.current_time()
         token, left = await lock.acquire()
         if not token:
-            await lock.wait_free(left)
+            await lock.wait_for_turn(left)
         elif left:  # the cluster was just recovered
             await lock.release(token)
             await trio.sleep(left + EXPIRY_MARGIN)

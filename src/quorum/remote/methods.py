@@ -19,12 +19,21 @@ CONTAINER_QUERIES = ("__len__", "__contains__", "__getitem__")
 """The special methods that count as public."""
 
 
+class _Sized:
+    """Gives `len` the name and the annotation with which a client asks for it."""
+
+    def __len__(self) -> int:
+        raise NotImplementedError
+
+
 @lru_cache(CACHED_MAX)
 def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod:
     """Return the converter for a method of the part at `path`, in an object of the type `root`.
 
     Without a type (None), the type variables of a generic class stand for plain values.
     """
+    if method is len:
+        method = _Sized.__len__
     annotation = root
     for name in path:
         annotation = annotation and get_type_hints(get_origin(annotation) or annotation).get(name)
@@ -37,6 +46,8 @@ def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod
 
 def check_query(query: Callable[..., Any]) -> None:
     """Raise TypeError unless a server can find this query by its name."""
+    if query is len:
+        return
     if marked(query) is not None:
         raise TypeError(f"{query.__qualname__} is a command: use `do`")
     if is_migration(query):

@@ -256,6 +256,7 @@ def test_a_thread_notices_the_loss_while_the_trio_thread_is_busy():
         lock.server.look(lambda: wait_for_loss(token))
 
 
+@pytest.mark.long
 def test_a_lock_is_not_released_while_its_thread_still_runs():
     """Another thread closes the holder's client. The lease has to expire, as after a crash."""
     links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
