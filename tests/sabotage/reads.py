@@ -6,13 +6,14 @@ from attrs import evolve
 
 from quorum.core import election, forwarding, lease, membership, reads
 from quorum.core.extensions import thrift
-from quorum.core.majority import reached
+from quorum.core.majority import reached, won
+from quorum.core.messages import ReadIndex, ReadIndexReply
 from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.pending.requests import Pending
 from quorum.trio.futures import SharedWaiter, Waiter
 from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
-from tests.sabotage.rows import Named, Orders, Seeds, broken
+from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
 STALE = "Read linearizability"
 TESTS = "tests/quorum/core/test_reads.py::"
@@ -74,6 +75,107 @@ def learners_confirm(patch):
         return reached(evolve(members, voters=voters), values, absent)
 
     patch.setattr(lease, "reached", sabotaged)
+
+
+def _request_test(name):
+    return Scenario("read_requests", name)
+
+
+@broken(_request_test("the_leader_and_one_follower_are_no_majority_of_four_or_five"))
+def any_request_proves_the_term(patch):
+    """A leader answers a follower's read without a round, however many voters there are."""
+    patch.setattr(reads, "request_proves_term", lambda *_: True)
+
+
+@broken(_request_test("the_request_of_a_learner_proves_nothing"))
+def request_of_a_learner_proves_the_term(patch):
+    """The leader and the asking server count as two of three voters, even if one is a learner."""
+    patch.setattr(reads, "won", lambda members, votes: 2 * len(votes) > len(members.voters))
+
+
+@broken(_request_test("a_request_in_a_joint_configuration_needs_both_majorities"))
+def request_ignores_the_old_voters(patch):
+    """In a joint configuration, a majority of the new voters is enough to skip the round."""
+    patch.setattr(reads, "won", lambda members, votes: won(evolve(members, outgoing=()), votes))
+
+
+@broken(_request_test("a_leader_that_is_being_removed_does_not_count_itself"))
+def request_counts_a_removed_leader(patch):
+    """A leader that is no longer a voter counts itself when it skips the round."""
+
+    def sabotaged(state, sender, _server_id):
+        return sender in state.log.members.voters and len(state.log.members.voters) <= 3
+
+    patch.setattr(reads, "request_proves_term", sabotaged)
+
+
+@broken(_request_test("the_request_of_a_voter_with_another_disk_proves_nothing"))
+def request_of_any_disk_proves_the_term(patch):
+    """The request of a voter that has lost its disk replaces the round."""
+    proves = reads.request_proves_term
+
+    def sabotaged(state, sender, _server_id):
+        return proves(state, sender, state.peers[sender].server_id)
+
+    patch.setattr(reads, "request_proves_term", sabotaged)
+
+
+@broken(_request_test("a_new_leader_gives_no_read_index_before_its_first_commit"))
+def request_answered_before_first_commit(patch):
+    """A new leader gives a follower a commit index that may be out of date."""
+    handle = reads.on_read_index
+
+    def sabotaged(state, *arguments):
+        start, state.term_start = state.term_start, 0
+        handle(state, *arguments)
+        state.term_start = start
+
+    patch.setattr(reads, "on_read_index", sabotaged)
+
+
+@broken(_request_test("a_replaced_leader_gives_no_read_index_to_a_voter_of_its_successor"))
+def request_of_any_term_proves_the_term(patch):
+    """A leader answers a request for a read index without comparing the terms."""
+    receive = Raft._receive
+
+    def sabotaged(raft, sender, message, origin):
+        if isinstance(message, (ReadIndex, ReadIndexReply)):
+            message = evolve(message, term=raft._state.term)
+        receive(raft, sender, message, origin)
+
+    patch.setattr(Raft, "_receive", sabotaged)
+
+
+@broken(_request_test("a_repeated_request_confirms_no_later_read"))
+def request_confirms_other_reads(patch):
+    """A follower's request, which may be old, counts as its reply to the newest round."""
+    handle = reads.on_read_index
+
+    def sabotaged(state, sender, *arguments):
+        state.peers[sender].acked = state.round
+        handle(state, sender, *arguments)
+
+    patch.setattr(reads, "on_read_index", sabotaged)
+
+
+@broken(_request_test("a_later_read_does_not_join_a_request_that_was_sent"))
+def read_joins_a_sent_request(patch):
+    """A follower adds a read to a request that left before the read began."""
+    ask = reads._ask
+
+    def sabotaged(state, leader, tag):
+        if state.context in state.asked:
+            state.asked[state.context].tags += (tag,)
+        else:
+            ask(state, leader, tag)
+
+    patch.setattr(reads, "_ask", sabotaged)
+
+
+@broken(_request_test("a_read_after_a_write_does_not_wait_for_the_commit_delay"))
+def awaited_commit_not_sent(patch):
+    """A follower whose caller waits for a commit learns of it no sooner than the others."""
+    patch.setattr(State, "note_awaited", lambda *_: None)
 
 
 @broken(Named(TESTS + "test_a_read_index_reply_from_before_a_restart_is_ignored"))

@@ -71,7 +71,7 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
         refusal = Refusal.OVERLOADED
     else:
         first = state.append(Kind.COMMAND, message.commands)
-        state.last_forwarded = state.log.last_index
+        state.note_awaited(sender, state.log.last_index)
         reply(state, sender, message, Admit(0, first, state.term))
         return
     reply(state, sender, message, Refuse(0, refusal))

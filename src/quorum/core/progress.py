@@ -52,6 +52,10 @@ class Progress:
     """The newest round in which anything was sent to it."""
     commit: Index = 0
     """The commit index that was last sent to it."""
+    awaited: Index = 0
+    """The newest entry for whose commit a caller at the peer waits, in order to read or write."""
+    last_request: float = float("-inf")
+    """The time at which the peer last sent a read or a command of its callers (see `thrift`)."""
     paused: bool = False
     """PROBE: a message is on its way; the next one waits for the answer or the heartbeat."""
     inflight: deque[tuple[Index, int]] = field(factory=deque)

@@ -312,7 +312,7 @@ class Raft:
         if state.comparison.outvoted_peers and outvoted.refuses_peer(state, sender, message):
             return
         if isinstance(message, (ReadIndex, Forward)):
-            state.thrift.serve_all(state)
+            state.thrift.note_request(state, sender)
         match message:
             case ConfirmLeader():
                 confirmation.on_confirm_leader(state, sender, message)
@@ -321,7 +321,7 @@ class Raft:
             case InstallSnapshot():
                 snapshots.on_install_snapshot(state, sender, message)
             case ReadIndex():
-                reads.on_read_index(state, sender, message)
+                reads.on_read_index(state, sender, message, server_id)
             case Forward():
                 if message.kind is Kind.COMMAND or state.leader != state.id:
                     forwarding.on_forward(state, sender, message)
@@ -449,6 +449,7 @@ class Raft:
         if state.early_reads:
             reads.start_early_reads(state)
         replication.replicate(state)
+        replication.send_awaited_commits(state)
         if state.reads:
             reads.confirm(state)
 

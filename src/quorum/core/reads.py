@@ -8,7 +8,9 @@
    step share a round, of AppendEntries or of the cheaper messages in `confirmation`.
 4. Once the machine has applied up to the read's index, the read may look at it.
 
-A follower asks the leader for steps 1 to 3 and does step 4 itself.
+A follower asks the leader for steps 1 to 3 and does step 4 itself. If the leader and that follower
+are a majority, as they are among three voters, the request itself replaces the round of step 3.
+`request_proves_term` has the argument.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ from collections import deque
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import ReadRequested, Tag
 from quorum.core.lease import confirmed_round, holds_lease, lease_end
-from quorum.core.messages import Index, NodeId, ReadIndex, ReadIndexReply
+from quorum.core.majority import won
+from quorum.core.messages import Index, NodeId, ReadIndex, ReadIndexReply, ServerId
 from quorum.core.state import Asked, Read, State
 
 
@@ -83,12 +86,47 @@ def _ask(state: State, leader: NodeId, tag: Tag) -> None:
     state.send(leader, ReadIndex(state.term, context))
 
 
-def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
-    """Handle a follower's request for a read index."""
-    if state.is_leader:
-        begin(state, (sender, message.context))
-    else:
+def on_read_index(state: State, sender: NodeId, message: ReadIndex, server_id: ServerId) -> None:
+    """Handle a follower's request for a read index. The request is of our own term."""
+    if not state.is_leader:
         state.send(sender, ReadIndexReply(state.term, message.context, None))
+    elif state.commit >= state.term_start and request_proves_term(state, sender, server_id):
+        state.send(sender, ReadIndexReply(state.term, message.context, state.commit))
+        state.note_awaited(sender, state.commit)  # no round will tell the follower of this commit
+    else:
+        begin(state, (sender, message.context))
+
+
+def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bool:
+    """Return whether a follower's `ReadIndex` of our term makes the round of step 3 unnecessary.
+
+    The round exists to show that no leader of a newer term was elected before the read began. It
+    shows that by finding a majority whose servers were each still in our term at some moment after
+    the read began. Terms never fall, so none of them had voted in a newer term by then.
+
+    The request already names two such servers. The follower was in our term when it sent the
+    request, which was after the read began. This leader is in that term now, which is later still.
+    If these two are a majority, a round could add nothing. Our commit index then includes every
+    write that was acknowledged before the read began, provided that step 1 is done.
+
+    - **Joint configurations.** The two must be a majority of the old voters and of the new ones.
+      The newest configuration in our log decides, as it does for a round. The first leader after us
+      has all entries that we commit, so it was elected under that configuration or under the one
+      before, and the majorities of these two overlap.
+    - **Learners** are not counted, because a leader can be elected without them. Neither is this
+      leader while it is being removed, nor a voter that has lost its disk, and with it the memory
+      of its vote (`identity`, rule 2).
+    - **Transfers** of leadership need no exception. The successor needs the votes of a majority,
+      like any other candidate, and unlike a lease this argument uses no clock and no promise.
+    - **Delayed and duplicated requests** prove less about the present, but enough for their own
+      reads. A follower never adds a read to a request that it has sent, and never reuses a request
+      ID, so a reply reaches only reads that began before the request left. For the same reason the
+      request confirms no other read, renews no lease, and does not count for CheckQuorum.
+    - **Requests of an older term** never come here: `Raft` refuses them.
+    """
+    peer = state.peers.get(sender)
+    counts = peer is not None and peer.counts and peer.server_id == server_id
+    return won(state.log.members, {state.id: True, sender: counts})
 
 
 def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:

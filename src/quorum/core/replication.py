@@ -180,12 +180,8 @@ def advance_commit(state: State) -> None:
     index = reached(state.log.members, matches, 0)
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
-        delay = state.config.commit_delay
-        if state.commit < state.last_forwarded:  # a caller at a follower waits for it
-            delay = 0.0
-            state.thrift.serve_all(state)
         state.commit = index
-        state.commit_notice = min(state.commit_notice, state.now + delay)
+        state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
 
 
 def replicate(state: State) -> None:
@@ -207,6 +203,16 @@ def replicate(state: State) -> None:
     state.beat = False
     if len(recipients) == len(state.peers) and _all_know_commit(state):
         state.commit_notice = inf
+
+
+def send_awaited_commits(state: State) -> None:
+    """Send a new commit index at once to each follower at which a caller waits for it.
+
+    The other followers learn it with the next entries, or after `Config.commit_delay`.
+    """
+    for name, peer in state.peers.items():
+        if peer.commit < peer.awaited and peer.commit < state.commit:
+            _send_heartbeat(state, name, peer)
 
 
 def _all_know_commit(state: State) -> bool:

@@ -51,7 +51,7 @@ def _step_down(state: State) -> None:
     state.seen_forwards.clear()
     state.beat = False
     state.heartbeat_deadline = state.commit_notice = float("inf")
-    state.uncommitted_bytes = state.last_forwarded = 0
+    state.uncommitted_bytes = 0
     state.restart_election_timer()
 
 

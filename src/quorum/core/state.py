@@ -214,8 +214,6 @@ class State:
     heartbeat_deadline: float = float("inf")
     commit_notice: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
-    last_forwarded: Index = 0
-    """The newest entry for which a caller at a follower waits. Its commit is sent at once."""
     thrift: Thrift = field(factory=Thrift)
     uncommitted_bytes: int = 0
     backlog: Backlog = field(factory=Backlog)
@@ -345,6 +343,12 @@ class State:
         self.round += 1
         self.thrift.begin_round(self, to_all=to_all)
         return self.recipients
+
+    def note_awaited(self, follower: NodeId, index: Index) -> None:
+        """Record that a caller at a follower waits for the commit of this entry. Leaders only."""
+        peer = self.peers.get(follower)
+        if peer is not None and index > peer.awaited:
+            peer.awaited = index
 
     def note_unsaved(self, run: Entries) -> None:
         """Record that a run was appended in this step."""

@@ -81,10 +81,11 @@ class Thrift:
                 state.commit_notice = min(state.commit_notice, now + delay)
         self.round_began = now
 
-    def serve_all(self, state: Leader) -> None:
-        """Stop deferring, because a follower has callers that wait for entries and commits."""
-        self.quick_rounds = 0
-        if self.deferred:
+    def note_request(self, state: Leader, follower: NodeId) -> None:
+        """Stop deferring a follower that has sent a request: its callers wait for our entries."""
+        if follower in state.peers:
+            state.peers[follower].last_request = state.now
+        if follower in self.deferred:
             state.commit_notice = state.now
 
     def _batch_is_useless(self, state: Leader) -> bool:
@@ -100,11 +101,21 @@ def _not_needed(state: Leader) -> tuple[NodeId, ...]:
     """Return all followers but the most advanced ones that form a majority with the leader.
 
     A follower that is catching up is not deferred: it would receive only one window per batch.
+    Neither is a follower whose callers have sent a request lately, or still wait for a commit.
     """
     members, peers = state.log.members, state.peers
     if members.joint or state.id not in members.voters:
         return ()
     voters = [name for name, peer in peers.items() if peer.counts and name in members.voters]
-    voters.sort(key=lambda name: (peers[name].match, peers[name].acked), reverse=True)
-    needed = voters[: len(members.voters) // 2]
+    lately = state.now - DELAYS_MAX * state.config.commit_delay
+    with_callers = [
+        name
+        for name, peer in peers.items()
+        if peer.last_request > lately or peer.awaited > peer.match
+    ]
+    # Callers only break a tie. Otherwise a slow follower with callers would slow down all commits.
+    voters.sort(
+        key=lambda name: (peers[name].match, peers[name].acked, name in with_callers), reverse=True
+    )
+    needed = voters[: len(members.voters) // 2] + with_callers
     return tuple(name for name in peers if name not in needed and peers[name].next > state.commit)

@@ -135,8 +135,9 @@ def test_constant_reads_do_not_delay_heartbeats(make_group):
 
 
 def test_a_reply_releases_the_earlier_read_of_a_follower(make_group):
-    """The heartbeats for that read were lost."""
-    group, _ = reading(make_group)
+    """The heartbeats for that read were lost. Among three voters it would need none."""
+    group = make_group("abcde")
+    group.elect("a")
     group.step("b", ReadRequested(101))
     group.deliver()
     group.mail.clear()

@@ -106,7 +106,36 @@ def test_a_follower_with_callers_is_not_deferred(make_group, reads):
     group.settle()
 
     assert len(group.applied[deferred]) == 7 - reads
-    assert write(group) == {"b", "c"}
+    assert all(deferred in write(group) for _ in range(10))
+
+
+def test_a_command_at_a_follower_needs_no_message_to_the_other_one(make_group):
+    """Only the follower whose caller waits is told of the commit at once."""
+    group = make_group("abc", CONFIG)
+    group.elect("a")
+    for _ in range(6):
+        start = len(group.log)
+        group.propose("c", b"x")
+        group.settle()
+
+    sent = [effect.to for _, effect in group.log[start:] if isinstance(effect, Send)]
+    assert sorted(sent) == ["a", "a", "a", "c", "c", "c"]
+    assert len(group.applied["c"]) == 6
+    group.pass_time(CONFIG.commit_delay)
+    assert len(group.applied["b"]) == 6
+
+
+def test_a_slow_follower_with_callers_does_not_delay_commits(make_group):
+    """The leader serves that follower in addition to the one that it needs."""
+    group = make_group("abc", CONFIG)
+    group.elect("a")
+    group.slow_disks.add("c")
+    for count in range(1, 10):
+        group.step("c", ReadRequested(100 + count))
+        group.settle()
+        write(group)
+
+        assert len(group.applied["a"]) == count
 
 
 @pytest.mark.long
