@@ -11,6 +11,7 @@ server fails, the block of its context manager is cancelled and raises the error
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -19,6 +20,9 @@ import quorum
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
+from quorum.remote.client import AsyncWatch, OpenClient
+from quorum.remote.core.requests import RemoteCall
+from quorum.remote.drivers.on_asyncio import AsyncioDriver
 from quorum.remote.service import accept_clients
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
@@ -169,7 +173,7 @@ class Client(ClientFacade[AsyncioCallers]):
         self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Client.do`."""
-        return await self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
+        return await self._run(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     async def do_or_undo(
         self,
@@ -183,18 +187,28 @@ class Client(ClientFacade[AsyncioCallers]):
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Client.read`."""
-        make = partial(self.inner._read, query, args, kwargs)  # noqa: SLF001 - its facade
-        return await self.callers.submit(make, writes=False)
+        return await self._run(self.inner._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncIterator[T]:
         """See `quorum.Client.watch`."""
-        return AsyncioIterator(self.callers, self.inner.watch(query, *args, **kwargs))
+        return AsyncWatch(self.inner._watch(query, args, kwargs), self._run)  # noqa: SLF001 - its facade
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
+
+    def _run(self, call: RemoteCall[T]) -> Awaitable[T]:
+        driver = self._direct_driver(_new_driver)
+        if driver is not None and driver.loop is asyncio.get_running_loop():
+            return driver.run(call)
+        return self._run_in_trio(call)
+
+    async def _run_in_trio(self, call: RemoteCall[T]) -> T:
+        """Serve another loop than the first. A connection for each short-lived one costs more."""
+        await self.callers.run(partial(self.inner._shared.driver.wait, call), writes=call.writes)  # noqa: SLF001 - its facade
+        return call.result()
 
     backup = awaited(quorum.Client.backup, writes=False)
     upgrade = awaited(quorum.Client.upgrade)
@@ -203,6 +217,10 @@ class Client(ClientFacade[AsyncioCallers]):
     remove_member = awaited(quorum.Client.remove_member)
     replace_member = awaited(quorum.Client.replace_member)
     transfer_leadership = awaited(quorum.Client.transfer_leadership)
+
+
+def _new_driver(shared: OpenClient) -> AsyncioDriver:
+    return AsyncioDriver(shared.new_core())
 
 
 connect = opener(quorum.connect, Client, make_error)

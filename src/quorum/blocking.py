@@ -20,6 +20,9 @@ import quorum
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
+from quorum.remote.client import OpenClient
+from quorum.remote.core.requests import RemoteCall
+from quorum.remote.drivers.on_threads import ThreadDriver
 from quorum.remote.service import accept_clients
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
@@ -170,7 +173,7 @@ class Client(ClientFacade[ThreadCallers]):
 
     def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.do`."""
-        return self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
+        return self._run(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
         self,
@@ -182,18 +185,26 @@ class Client(ClientFacade[ThreadCallers]):
 
     def read(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.read`."""
-        make = partial(self.inner._read, query, args, kwargs)  # noqa: SLF001 - its facade
-        return self.callers.submit(make, writes=False)
+        return self._run(self.inner._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> Iterator[T]:
         """See `quorum.Client.watch`."""
-        return ThreadIterator(self.callers, self.inner.watch(query, *args, **kwargs))
+        watch = self.inner._watch(query, args, kwargs)  # noqa: SLF001 - its facade
+        return map(self._run, iter(watch.next_call, None))  # unlike a generator, it survives errors
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
+
+    def _run(self, call: RemoteCall[T]) -> T:
+        driver, callers = self._direct_driver(_new_driver), self.callers
+        callers.check_thread()
+        if driver is not None and not driver.is_in_this_thread:
+            return driver.run(call)
+        callers.run(partial(self.inner._shared.driver.wait, call), writes=call.writes)  # noqa: SLF001 - its facade
+        return call.result()
 
     backup = blocking(quorum.Client.backup, writes=False)
     upgrade = blocking(quorum.Client.upgrade)
@@ -202,6 +213,10 @@ class Client(ClientFacade[ThreadCallers]):
     remove_member = blocking(quorum.Client.remove_member)
     replace_member = blocking(quorum.Client.replace_member)
     transfer_leadership = blocking(quorum.Client.transfer_leadership)
+
+
+def _new_driver(shared: OpenClient) -> ThreadDriver:
+    return ThreadDriver(shared.new_core)
 
 
 connect = opener(quorum.connect, Client, make_error)

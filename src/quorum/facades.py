@@ -6,19 +6,24 @@ as a whole, which any thread may do.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from threading import Lock
-from typing import Final
+from typing import Final, TypeVar, cast
 
 from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId, Term
 from quorum.errors import Stopped
-from quorum.remote.client import Client
+from quorum.remote.client import Client, OpenClient
+from quorum.remote.core.client import closed
+from quorum.remote.drivers.base import ClientDriver
 from quorum.trio.server import Server
 from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.from_threads import ThreadCallers, open_facade
 from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Ended
 from quorumkit.system import PerProcess
+
+D = TypeVar("D", bound=ClientDriver)
 
 
 class ServerFacade(Facade[C, Server]):
@@ -60,10 +65,29 @@ class ServerFacade(Facade[C, Server]):
 
 
 class ClientFacade(Facade[C, Client]):
-    """A client that connects again at its first use in a forked process, with a new session."""
+    """A client that connects again at its first use in a forked process, with a new session.
+
+    `do`, `read` and `watch` use a direct driver, which runs in the caller's own loop or thread.
+    Everything else uses `inner` in the trio thread, which connects when it is first needed. So a
+    lock is renewed while the application computes or blocks its loop.
+    """
 
     def __init__(self, callers: C, inner: Client) -> None:
         self._opened = self._current = callers, inner
+
+    def _direct_driver(self, make: Callable[[OpenClient], D]) -> D | None:
+        """Return the direct driver of this process, which all parts share.
+
+        There is none for a transport of the user, which is code for trio.
+        """
+        callers, client = self._in_this_process()
+        shared = client._shared  # noqa: SLF001 - its facade
+        if shared.direct_driver is None and shared.open_stream is None:
+            with _RECONNECTIONS.get().lock:
+                shared.direct_driver = shared.direct_driver or make(shared)
+        if callers.portal.ended:  # after the line above, or `connect` might miss the new driver
+            raise closed(in_doubt=False)
+        return cast("D | None", shared.direct_driver)
 
     @property
     def callers(self) -> C:  # type: ignore[override]  # nobody sets it
@@ -81,7 +105,7 @@ class ClientFacade(Facade[C, Client]):
             new = _RECONNECTIONS.get().connect(callers.opening, client)
             self._current = (
                 type(callers)(new.callers.portal, make_error, [callers.opening]),
-                client._same_part_of(new.inner),  # noqa: SLF001 - its facade
+                Client(new.inner._shared, client._path),  # noqa: SLF001 - its facade
             )
         return self._current
 
@@ -97,18 +121,18 @@ class _Reconnections:
     """The connection of this process for each client that it has inherited. Its parts share it."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
+        self.lock = Lock()
         self._clients: dict[object, Facade[ThreadCallers, Client]] = {}
 
     def connect(self, opening: object, inherited: Client) -> Facade[ThreadCallers, Client]:
-        with self._lock:
+        with self.lock:
             if opening not in self._clients:
-                manager = inherited._connect_again()  # noqa: SLF001 - its facade
+                manager = inherited._shared.connect_again()  # noqa: SLF001 - its facade
                 self._clients[opening] = open_facade(manager, Facade, make_error).open()
             return self._clients[opening]
 
     def close(self, opening: object) -> None:
-        with self._lock:
+        with self.lock:
             OPEN.pop(opening, None)
             if opening in self._clients:
                 self._clients.pop(opening).callers.opening.close()

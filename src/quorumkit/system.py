@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import signal
 import socket
 import sys
@@ -269,6 +270,26 @@ def direct_socket(stream: trio.abc.Stream) -> trio.socket.SocketType | None:
     They cannot with TLS, and on Windows, where a socket is no file.
     """
     return stream.socket if isinstance(stream, trio.SocketStream) and not IS_WINDOWS else None
+
+
+def wait_for_sockets(
+    to_read: list[socket.socket], to_write: list[socket.socket], seconds: float
+) -> None:
+    """Wait at most this long until a socket is ready, or closed. Ctrl-C ends the wait.
+
+    `to_read` includes `to_write`.
+    Outside Windows, `select` cannot be used in a process that has more than 1,024 open files.
+    """
+    if not hasattr(select, "poll"):
+        with suppress(ValueError, OSError):  # another thread has closed one of the sockets
+            select.select(to_read, to_write, [], min(seconds, _INTERRUPT_SECONDS))
+        return
+    poll = select.poll()
+    for each in to_read:
+        if (descriptor := each.fileno()) < 0:
+            return
+        poll.register(descriptor, select.POLLIN | (select.POLLOUT if each in to_write else 0))
+    poll.poll(seconds * 1000)
 
 
 # Processes and threads.

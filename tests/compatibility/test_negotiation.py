@@ -16,7 +16,8 @@ from catalog.rpc import frames
 from catalog.rpc.connections import open_connections
 from catalog.rpc.serving import Serving
 from quorum.net import connection, identities, wire
-from quorum.remote import channel, protocol, service
+from quorum.remote import protocol, service
+from quorum.remote.core import connection as client_connection
 from quorumkit.versions import Versions
 from rumor.trio import opening
 from rumor.trio.memory import MemoryNetwork
@@ -82,7 +83,9 @@ def test_a_raft_server_of_a_distant_release_is_refused():
 
 
 def upgrade_client(monkeypatch, versions: Versions) -> None:
-    monkeypatch.setattr(channel, "_HELLO", protocol.pack(0, "hello", *versions, ADDITIONS))
+    monkeypatch.setattr(
+        client_connection, "_HELLO", protocol.pack(0, "hello", *versions, ADDITIONS)
+    )
 
 
 def upgrade_server(monkeypatch, versions: Versions) -> None:

@@ -16,7 +16,7 @@ from catalog.rpc.connections import open_connections
 from catalog.rpc.serving import Serving
 from quorum.backup import restore
 from quorum.cli.app import main
-from quorum.remote import channel
+from quorum.remote.core import connection as client_connection
 from tests.catalog.rpc.test_connections import Handler
 from tests.catalog.standard import REQUESTS
 from tests.compatibility import messages
@@ -80,7 +80,7 @@ def test_a_raft_server_is_refused(refused_release):
 
 async def test_a_client_is_refused(refused_release, nursery, monkeypatch, caplog):
     """Its messages have another encoding, so it is sent to the server's log for the reason."""
-    monkeypatch.setattr(channel, "_HELLO", greeting(refused_release, "client"))
+    monkeypatch.setattr(client_connection, "_HELLO", greeting(refused_release, "client"))
     servers = Servers(nursery)
     await servers.start("a")
     with pytest.raises(quorum.Unavailable, match="see the server's log"):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from quorum.batteries import containers, sizes
 from quorum.calls.session import Session
 from quorum.objects.commands import CommandMethod
-from quorum.remote.channel import Channel
 from quorum.remote.service import Service
 from tests.sabotage.rows import Named, broken
 
@@ -43,18 +42,6 @@ def untyped_client_served(patch):
 def client_converts_result(patch):
     """A client converts a result as its own annotation says."""
     patch.setattr(CommandMethod, "client_result", CommandMethod.decode_result)
-
-
-@broken(Named(SLOW + "test_slow_calls_outlast_the_inner_timeouts_and_each_other"))
-def read_ends_with_another_request(patch):
-    """A client closes its connection after one request has failed, and so restarts its reads."""
-    leave = Channel._leave
-
-    def sabotaged(channel, line, why):
-        leave(channel, line, why)
-        line.close(why)
-
-    patch.setattr(Channel, "_leave", sabotaged)
 
 
 @broken(Named(SLOW + "test_a_query_that_blocks_its_server_runs_once"))

@@ -13,7 +13,7 @@ from quorum.machine.sessions import Sessions
 from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.pending.requests import Pending
-from quorum.remote import channel
+from quorum.remote.core import cluster
 from quorum.settings import Settings
 from quorum.trio import recovery, server
 from tests.sabotage.rows import Named, broken
@@ -59,13 +59,13 @@ def lock_granted_after_restore(patch):
 @broken(CLIENTS)
 def client_not_told(patch):
     """A client moves to the restored cluster without an error."""
-    patch.setattr(channel.View, "move_to", lambda *_: None)
+    patch.setattr(cluster.View, "admits", lambda *_: True)
 
 
 @broken(CLIENTS)
 def client_returns_to_old_cluster(patch):
     """A client that has used the restored cluster accepts the old servers again."""
-    patch.setattr(channel, "succeeds", lambda *_: True)
+    patch.setattr(cluster, "succeeds", lambda *_: True)
 
 
 @broken(

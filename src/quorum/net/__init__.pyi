@@ -1,3 +1,4 @@
+from quorum.net.link import CarriesClients as CarriesClients
 from quorum.net.link import FindsCluster as FindsCluster
 from quorum.net.link import Link as Link
 from quorum.net.link import Receiver as Receiver

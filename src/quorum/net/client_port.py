@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from logging import WARNING
 from operator import attrgetter
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 
@@ -25,7 +25,6 @@ from quorum.net.connection import (
     Connection,
     Stream,
     read_magic,
-    tune,
 )
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.net.tls import Tls
@@ -67,6 +66,12 @@ class ClientPort:
         """Serve a client's connection to its end. Return False, and read nothing, for any other."""
         if self.serve is None or not await self._is_client(raw):
             return False
+        await self.serve_stream(raw)
+        return True
+
+    async def serve_stream(self, raw: Any) -> None:
+        """Serve a client to its end. Without TLS, `raw` may be any `trio.abc.Stream`."""
+        assert self.serve is not None
         self._clients += 1
         try:
             async with raw:
@@ -79,7 +84,6 @@ class ClientPort:
             pass  # clients may end at any time
         finally:
             self._clients -= 1
-        return True
 
     async def _is_client(self, raw: trio.SocketStream) -> bool:
         if self._undecided + self._clients >= CLIENTS_MAX + SPARE_CONNECTIONS:
@@ -100,7 +104,6 @@ class ClientPort:
         with trio.fail_after(HANDSHAKE_TIMEOUT):
             await raw.receive_some(len(PREFIX))
             if self._tls is None:
-                tune(raw)
                 await read_magic(raw, len(MAGIC))
             else:
                 stream = await self._tls.accept_client(raw)
@@ -129,16 +132,6 @@ class ClientPort:
             text = "%(server)s closes the connection from a client: %(error)s"
             why = f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes"
             log_event(WARNING, "client_refused", text, server=self._server, error=why)
-
-
-async def introduce(raw: trio.SocketStream, tls: Tls | None, name: str) -> Stream:
-    """Begin a connection as a client. With TLS the server's certificate must contain `name`."""
-    tune(raw)
-    await raw.send_all(PREFIX)
-    if tls is not None:
-        return await tls.dial(raw, name)
-    await raw.send_all(MAGIC)
-    return raw
 
 
 @asynccontextmanager

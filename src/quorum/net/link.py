@@ -6,7 +6,7 @@ drops messages when its queue is full. Snapshots use a separate, acknowledged tr
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, runtime_checkable
 
 import trio
@@ -87,5 +87,18 @@ class FindsCluster(Protocol):
 
         It is called once, while `run` runs, on a server with an empty log and these founding
         voters. The server starts no election until it returns.
+        """
+        ...
+
+
+@runtime_checkable
+class CarriesClients(Protocol):
+    """An optional interface of a `Link` through which `quorum.connect` reaches the server."""
+
+    def accept_clients(self, serve: Callable[[trio.abc.Stream], Awaitable[None]]) -> None:
+        """Keep this function, and from now on await it in a task for the stream of each client.
+
+        It returns when the client has gone, and closes the stream. It trusts the client, so the
+        transport must keep strangers out. A stream delivers its bytes in order, or breaks.
         """
         ...

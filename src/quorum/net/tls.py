@@ -14,6 +14,7 @@ a snapshot has a receipt, so missing data is noticed anyway.
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Iterable
 from logging import WARNING
 from os import PathLike
@@ -30,6 +31,16 @@ from quorumkit.certificates import Certificates, certificate_names, shake_hands
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
     return tuple(map(str.strip, names.split(",")) if isinstance(names, str) else names)
+
+
+def check_server_name(connection: SecureStream | ssl.SSLObject, name: str) -> None:
+    """Raise `ProtocolError` unless the certificate of the other end contains this name."""
+    names = certificate_names(connection)
+    if name not in names:
+        raise ProtocolError(
+            f"the certificate there is for {', '.join(names) or 'no server'}, not for {name}: "
+            f"correct the address or the certificate"
+        )
 
 
 @frozen
@@ -74,15 +85,14 @@ class Tls:
         """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
         tune(stream)
         await stream.send_all(MAGIC)
-        secure = trio.SSLStream(stream, self._certificates.client_context(), https_compatible=True)
+        secure = trio.SSLStream(stream, self.client_context(), https_compatible=True)
         await shake_hands(secure, ProtocolError)
-        names = certificate_names(secure)
-        if name not in names:
-            raise ProtocolError(
-                f"the certificate there is for {', '.join(names) or 'no server'}, not for {name}: "
-                f"correct the address or the certificate"
-            )
+        check_server_name(secure, name)
         return secure
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for a connection that is dialled now; see `check_server_name`."""
+        return self._certificates.client_context()
 
     async def accept(self, stream: trio.SocketStream) -> SecureStream:
         """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""

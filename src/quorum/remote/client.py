@@ -6,56 +6,47 @@ async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
 
 from __future__ import annotations
 
-import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path as FilePath
 from random import Random
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
-import trio
-from attrs import frozen
+from attrs import define, field, frozen
 
-from quorum.calls.batches import Batches, CallBatch, QueuedCall
-from quorum.calls.retry import FinalError, retry
-from quorum.calls.session import LazySession
 from quorum.calls.undo import Claim, Claims
 from quorum.codec import unpack_mark
 from quorum.core.messages import Index, Members, NodeId, Term
 from quorum.errors import (
     AppliedWithoutResult,
     ClusterRecovered,
-    CommandFailed,
     ConfigError,
-    Indeterminate,
     ProposalError,
     ProtocolError,
     Unavailable,
 )
 from quorum.net.tls import Tls
 from quorum.objects.commands import CommandMethod, Path, command_of
-from quorum.objects.failures import as_own_type
 from quorum.remote import protocol
-from quorum.remote.channel import Channel, View, closed
-from quorum.remote.methods import check_query, describe
+from quorum.remote.core.client import ClientCore
+from quorum.remote.core.cluster import KnownCluster, View
+from quorum.remote.core.requests import READ, WATCH, WRITE, RemoteCall
+from quorum.remote.drivers.base import ClientDriver
+from quorum.remote.drivers.on_trio import TrioDriver, open_driver
+from quorum.remote.methods import describe, describe_query
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
-from quorum.trio.counters import CallMeter
 from quorumkit.addresses import address_list
+from quorumkit.dialler.on_trio import OpenStream
 from quorumkit.errors import reason_of
-from quorumkit.nursery import shielded_tasks
-from quorumkit.system import require_trio
+from quorumkit.system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 TIMEOUT: Final = 15.0
 """The default timeout of a call in seconds."""
-
-REPEAT_SECONDS: Final = 15.0
-"""A request without a reply for so long is sent to the next server, where it has no second effect.
-That is not done with a read or an upgrade, whose query or rehearsal would begin again."""
 
 
 @frozen
@@ -67,64 +58,69 @@ class Status:
     members: Members
 
 
-Connect: TypeAlias = "Callable[[], AbstractAsyncContextManager[Client]]"
-"""Opens another client with the same settings."""
+@define(eq=False)
+class OpenClient:
+    """What a client shares with its parts, and with its facade for asyncio or for threads."""
 
+    servers: list[str]
+    state_type: Any
+    tls: Tls | None
+    timeout: float
+    open_stream: OpenStream | None
+    cluster: KnownCluster
+    view: View = field(factory=View)
+    driver: TrioDriver = field(init=False)
+    claims: Claims = field(init=False)
+    direct_driver: ClientDriver | None = None
+    """The driver with which a facade makes its calls outside the trio thread."""
 
-class _Calls:
-    """The connection, session and retry policy that a client shares with its parts."""
+    def new_core(self) -> ClientCore:
+        """Return the core for a driver."""
+        return ClientCore(
+            self.cluster, self.tls, self.timeout, Random(), stays_connected=not is_uwsgi_master()
+        )
 
-    def __init__(self, channel: Channel, root: Any, claims: Claims, again: Connect) -> None:
-        timeout = claims.timeout
-        self.connect_again = again
-        self.channel, self.root, self.claims = channel, root, claims
-        self.timeout, self.view = timeout, View()
-        claims.on_unseen_recovery = self.view.tell_again
-        self.backup_lock = trio.Lock()
-        """A server keeps one snapshot open for each client."""
-        self.attempt = partial(channel.request, self.view, min(timeout, REPEAT_SECONDS))
-        self.retry: Callable[..., Awaitable[Any]] = partial(retry, random=Random(), timeout=timeout)
-        self.session = LazySession(partial(self.attempt, "propose"), Random(), timeout)
-        batches = partial(Batches, claims.nursery, closed=closed, meter=CallMeter())
-        self.writes = batches(partial(self._write, patient=False), writes=True)
-        self.patient_writes = batches(partial(self._write, patient=True), writes=True)
-        self.reads = batches(self._read, writes=False)
+    def call(self, operation: str, *arguments: object) -> RemoteCall[Any]:
+        """Return a call whose result is the server's answer."""
+        return RemoteCall(operation, arguments, lambda answer: answer, self.view)
 
-    async def _write(self, batch: CallBatch, *, patient: bool) -> None:
-        attempt = partial(self.attempt, "propose", batch=batch)
-        await self.session.propose(b"", via=attempt, patient=patient, waited=batch.waited)
-
-    async def _read(self, batch: CallBatch) -> None:
-        request = "read", os.urandom(protocol.READ_ID_BYTES)
-        attempt = partial(self.channel.request, self.view, self.timeout, *request, batch=batch)
-        await self.retry(attempt, writes=False, waited=batch.waited)
+    def connect_again(self) -> AbstractAsyncContextManager[Client]:
+        """Return another client with the same settings, for a forked process."""
+        return connect(
+            self.servers,
+            self.state_type,
+            tls=self.tls,
+            timeout=self.timeout,
+            open_stream=self.open_stream,
+        )
 
 
 class Client:
     """A connection to a replicated object, or to a part of one. `connect` creates it.
 
-    Any task may use it. Calls go to one server, and are repeated at the others if that one fails.
+    Any task may use it. Calls go to one server, soon the leader, and are repeated at the others if
+    that one fails.
     After the timeout of `connect` they raise `Unavailable`, or `Indeterminate` if a write is in
     doubt. After its block they raise `Stopped`.
     The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
     """
 
-    def __init__(self, calls: _Calls, path: Path = (), *, patient: bool = False) -> None:
-        self._calls, self._path, self._patient = calls, path, patient
+    def __init__(self, shared: OpenClient, path: Path = (), *, patient: bool = False) -> None:
+        self._shared, self._path, self._patient = shared, path, patient
 
     async def do(
         self, command: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Apply a command exactly once, and return its result; see `Replica.do` for the errors."""
-        return await self._write(command, args, kwargs).result()
+        return await self._shared.driver.run(self._write(command, args, kwargs))
 
-    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
         command_of(command)  # raises if it is not marked
-        calls = self._calls
-        known = describe(calls.root, self._path, command)
-        request = known.encode_request(self._path, args, kwargs)
-        batches = calls.patient_writes if self._patient else calls.writes
-        return QueuedCall(batches, partial(_result_of_write, known), request, known)
+        known = describe(self._shared.state_type, self._path, command)
+        data = known.encode_request(self._path, args, kwargs)
+        call = RemoteCall(WRITE, data, partial(_result_of_write, known), self._shared.view, known)
+        call.is_patient = self._patient
+        return call
 
     async def do_or_undo(
         self,
@@ -144,13 +140,12 @@ class Client:
             CommandFailed: the method raised an exception, whose class the error has, too.
 
         """
-        return await self._read(query, args, kwargs).result()
+        return await self._shared.driver.run(self._read(query, args, kwargs))
 
-    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
-        check_query(query)
-        known = describe(self._calls.root, self._path, query)
-        request = known.encode_request(self._path, args, kwargs)
-        return QueuedCall(self._calls.reads, known.client_result, request)
+    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
+        known = describe_query(self._shared.state_type, self._path, query)
+        data = known.encode_request(self._path, args, kwargs)
+        return RemoteCall(READ, data, known.client_result, self._shared.view)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
@@ -161,22 +156,24 @@ class Client:
         the server changes. The iterator can be used again after `Unavailable`, and after
         `ClusterRecovered`, which says that the next result may be older than the last one.
         """
-        check_query(query)
-        return _Watch(self._calls, self._path, query, args, kwargs)
+        return AsyncWatch(self._watch(query, args, kwargs), self._shared.driver.run)
+
+    def _watch(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteWatch[R]:
+        known = describe_query(self._shared.state_type, self._path, query)
+        return RemoteWatch(known, known.encode_request(self._path, args, kwargs))
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
         chosen = choose(_Fields(self._path))
         if not isinstance(chosen, _Fields):
             raise TypeError("`part` needs a function that returns a field of its argument")
-        return Client(self._calls, chosen(), patient=self._patient)
+        return Client(self._shared, chosen(), patient=self._patient)
 
     async def status(self) -> Status:
         """Return the leader and the members."""
-        attempt = partial(self._calls.attempt, "status")
-        leader, term, members = await self._calls.retry(attempt, writes=False)
+        leader, term, members = await self._ask("status")
         status = Status(leader, term, Members.from_bytes(members))
-        self._calls.channel.learn(status.members)
+        self._shared.cluster.learn(status.members)
         return status
 
     async def add_member(self, name: NodeId, address: str) -> Index:
@@ -195,58 +192,40 @@ class Client:
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """See `Server.transfer_leadership`. The client finds the leader by itself."""
-        await self._calls.retry(partial(self._calls.attempt, "transfer", to or ""))
+        await self._ask("transfer", to or "")
 
     async def upgrade(self, version: int) -> None:
         """See `Server.upgrade`."""
-        calls = self._calls
-        attempt = partial(calls.channel.request, calls.view, calls.timeout, "upgrade", version)
-        try:
-            await calls.retry(attempt)
-        except CommandFailed as failed:
-            raise as_own_type(failed) from None
+        await self._ask("upgrade", version)
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.
 
         The timeout of `connect` limits the server's snapshot, but not the whole transfer.
         """
-        calls = self._calls
-        begin = partial(calls.channel.request, calls.view, calls.timeout, "backup")
-        async with calls.backup_lock:
-            packed, size = await calls.retry(begin, writes=False)
+        # A server keeps one snapshot open for each connection, so a backup has one of its own.
+        shared = self._shared
+        async with open_driver(shared.new_core(), shared.open_stream) as driver:
+            packed, size = await driver.run(shared.call("backup"))
             mark = unpack_mark(packed)
-            await write_backup(FilePath(path), mark, _RemoteSnapshot(calls, mark.index, size), disk)
+            snapshot = _RemoteSnapshot(shared, driver, mark.index, size)
+            await write_backup(FilePath(path), mark, snapshot, disk)
         return mark.index
-
-    def _connect_again(self) -> AbstractAsyncContextManager[Client]:
-        """Return a new client of the whole object, for a forked process."""
-        return self._calls.connect_again()
-
-    def _same_part_of(self, root: Client) -> Client:
-        return Client(root._calls, self._path)
 
     def _claim(
         self,
         act: Callable[[Client], Awaitable[R]],
         undo: Callable[[Client, R], Awaitable[object]],
     ) -> Claim[R]:
-        patient = Client(self._calls, self._path, patient=True)
-        return Claim(self._calls.claims, partial(act, patient), partial(undo, patient))
+        patient = Client(self._shared, self._path, patient=True)
+        return Claim(self._shared.claims, partial(act, patient), partial(undo, patient))
 
     async def _change(self, old: str, new: str, address: str) -> Index:
-        in_doubt = False
-
-        async def attempt() -> Any:
-            nonlocal in_doubt
-            try:
-                return await self._calls.attempt("change", old, new, address, in_doubt)
-            except Indeterminate:
-                in_doubt = True
-                raise
-
-        index: Index = await self._calls.retry(attempt)
+        index: Index = await self._ask("change", old, new, address)
         return index
+
+    async def _ask(self, operation: str, *arguments: object) -> Any:
+        return await self._shared.driver.run(self._shared.call(operation, *arguments))
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
@@ -256,66 +235,53 @@ def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
         raise AppliedWithoutResult(f"{command}: {error}") from error
 
 
-class _Watch(AsyncIterator[R], Generic[R]):
-    """Asks the servers for an answer that differs from the last one (long polling)."""
+class RemoteWatch(Generic[R]):
+    """Makes the calls of a watch. Each asks for an answer that differs from the last one.
 
-    def __init__(
-        self,
-        calls: _Calls,
-        path: Path,
-        query: Callable[..., R],
-        args: Sequence[Any],
-        kwargs: Mapping[str, Any],
-    ) -> None:
-        self._calls, self._view = calls, View()
-        self._query = describe(calls.root, path, query)
-        self._request = self._query.encode_request(path, args, kwargs)
-        self._seen = b""
+    The watch advances only when a caller takes a result, so a cancelled caller misses nothing.
+    """
 
-    async def __anext__(self) -> R:
-        answer = None
-        while answer is None:
-            try:
-                answer = await self._poll()
-            except ClusterRecovered:
-                self._seen = b""
-                raise
-            except CommandFailed as failed:
-                raise as_own_type(failed) from None
-        self._seen = protocol.digest(answer)
+    def __init__(self, query: CommandMethod, data: bytes) -> None:
+        self._query, self._data = query, data
+        self._view = View()
+        self._seen, self._seen_in = b"", ""
+        """The digest of the last answer, and the cluster that has given it."""
+
+    def next_call(self) -> RemoteCall[R]:
+        """Return the call for the next result. After a recovery, that is the current one."""
+        seen = self._seen if self._seen_in == self._view.cluster_id else b""
+        return RemoteCall(WATCH, (self._data, seen), self._take, self._view)
+
+    def _take(self, answer: bytes) -> R:
+        self._seen, self._seen_in = protocol.digest(answer), self._view.cluster_id
         result: R = self._query.client_result(answer)
         return result
 
-    async def _poll(self) -> Any:
-        """Return a new answer or None. Retries do not wait for a change, so the timeout holds."""
-        calls, read_id = self._calls, os.urandom(protocol.READ_ID_BYTES)
-        request = ("watch", self._request, self._seen)
-        attempt = partial(calls.channel.request, self._view)
-        if self._seen:
-            try:
-                with suppress(Indeterminate, Unavailable):
-                    return await attempt(
-                        calls.timeout + protocol.POLL_SECONDS, *request, True, read_id
-                    )
-            except FinalError as final:
-                raise final.make_error(False) from None
-        at_once = partial(attempt, calls.timeout, *request, False, read_id)
-        return await calls.retry(at_once, writes=False)
+
+class AsyncWatch(AsyncIterator[R]):
+    """A watch in trio or asyncio. Unlike a generator, it can be used again after an error."""
+
+    def __init__(self, watch: RemoteWatch[R], run: Callable[[RemoteCall[R]], Awaitable[R]]) -> None:
+        self._watch, self._run = watch, run
+
+    async def __anext__(self) -> R:
+        return await self._run(self._watch.next_call())
 
 
 @frozen
 class _RemoteSnapshot:
-    """A `StoredSnapshot` that a server has opened for this client."""
+    """A `StoredSnapshot` that a server has opened for the connection of this driver."""
 
-    calls: _Calls
+    shared: OpenClient
+    driver: TrioDriver
     index: Index
     size: int
 
     async def read(self, offset: int, size: int) -> bytes:
         """Return the next part. The server chooses the same size, `CHUNK_BYTES`."""
         try:
-            part: bytes = await self.calls.attempt("backup_part", self.index, offset)
-        except (ProposalError, FinalError) as error:
+            part: bytes = await self.driver.run(self.shared.call("backup_part", self.index, offset))
+        except (ProposalError, ClusterRecovered) as error:
             raise Unavailable(
                 f"the backup was interrupted, take it again: {reason_of(error)}"
             ) from error
@@ -347,6 +313,7 @@ async def connect(
     *,
     tls: Tls | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
+    open_stream: OpenStream | None = None,
 ) -> AsyncIterator[Client]:
     """Use the replicated object of a cluster (`open_replica`) without being a member.
 
@@ -360,6 +327,9 @@ async def connect(
             such values raise TypeError.
         tls: the client's certificate. It must name a member, or one of the servers' `Tls.clients`.
         timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
+        open_stream: replaces TCP with a transport of your own (`quorum.net.CarriesClients`). This
+            function of trio gets a server's `host:port`, and returns a `trio.abc.Stream` or raises
+            `OSError`. Such a transport does its own encryption, so leave `tls` out.
 
     Raises:
         ConfigError: there is no address, or an address or the timeout is invalid.
@@ -369,12 +339,14 @@ async def connect(
     if not (isinstance(timeout, int | float) and timeout > 0):
         raise ConfigError(f"timeout is {timeout!r}, must be above 0 s; `math.inf` means never")
     servers = list(address_list(servers))
-    again = partial(connect, servers, state_type, tls=tls, timeout=timeout)
-    async with shielded_tasks() as nursery:
-        claims = Claims(nursery, timeout)
-        calls = _Calls(Channel(servers, tls, nursery), state_type, claims, again)
+    shared = OpenClient(servers, state_type, tls, timeout, open_stream, KnownCluster(servers))
+    async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
+        shared.claims = Claims(shared.driver.nursery, timeout)
+        shared.claims.on_unseen_recovery = shared.view.tell_again
         try:
-            yield Client(calls)
+            yield Client(shared)
         finally:
-            await claims.finish()
-            await calls.session.close()
+            await shared.claims.finish()
+            shared.driver.close()
+            if shared.direct_driver is not None:
+                shared.direct_driver.close()

@@ -44,6 +44,13 @@ def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod
     return known.of(dict(zip(generic.__parameters__, get_args(annotation), strict=True)))
 
 
+@lru_cache(CACHED_MAX)
+def describe_query(root: Any, path: Path, query: Callable[..., Any]) -> CommandMethod:
+    """Return `describe` for a query; raise TypeError unless a server can find it by its name."""
+    check_query(query)
+    return describe(root, path, query)
+
+
 def check_query(query: Callable[..., Any]) -> None:
     """Raise TypeError unless a server can find this query by its name."""
     if query is len:
@@ -71,5 +78,4 @@ def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod
     query = getattr(type(part_of(state, path)), method, None) if path in machine.paths else None
     if query is None:
         raise MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
-    check_query(query)
-    return path, describe(machine.state_type, path, query)
+    return path, describe_query(machine.state_type, path, query)

@@ -27,10 +27,13 @@ from quorum.errors import (
     ProtocolError,
     Unavailable,
 )
+from quorum.health import check
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
 from quorum.machine.state_machine import Failed, Results, WithoutResult, error_of
+from quorum.net import client_port
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
+from quorum.net.link import CarriesClients, Link
 from quorum.net.tcp import TcpLinks
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
 from quorum.objects.commands import CommandMethod, Path
@@ -59,30 +62,40 @@ then gives the connection up, and repeats the read."""
 HOLD_SECONDS: Final = 0.01
 """When the queries of a batch have taken so long, their answers are sent, and other tasks run."""
 
+BEHIND_CHECK_SECONDS: Final = 1.0
+"""The interval at which a waiting watch looks whether its server has fallen behind."""
+
 SLOW_ANSWERS_MAX: Final = 8
 """The answers of such queries that are kept, so that a repetition does not run them again."""
 
 
 def accept_clients(
-    server: Server | Facade[Any, Server], links: TcpLinks, machine: Replicated[Any] | None = None
+    server: Server | Facade[Any, Server], links: Link, machine: Replicated[Any] | None = None
 ) -> None:
     """Let `quorum.connect` and `quorum members` reach a server of `open_server`.
 
     The server may be one of `quorum.aio` or `quorum.blocking`, which have this function, too.
     `open_replica` calls this by itself. Without its `machine`, clients can only manage members.
+    `links` are `TcpLinks`, or implement `quorum.net.CarriesClients`. Others accept no clients.
     """
     inner = server if isinstance(server, Server) else server.inner
-    links.clients.serve = Service(inner, links, machine).serve
+    serve = Service(inner, links, machine).serve
+    if isinstance(links, TcpLinks):
+        links.clients.serve = serve
+    elif isinstance(links, CarriesClients):
+        port = client_port.ClientPort(inner.id, None)
+        port.serve = serve
+        links.accept_clients(port.serve_stream)
 
 
 class Service:
     """Serves all clients of one server."""
 
-    def __init__(self, server: Server, links: TcpLinks, machine: Replicated[Any] | None) -> None:
+    def __init__(self, server: Server, links: Link, machine: Replicated[Any] | None) -> None:
         self._server = server
         self._links = links
         self._replicated = machine
-        self._request_bytes = 0
+        self._clients = self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
         self._reads: dict[tuple[Connection, int], trio.CancelScope] = {}
@@ -92,6 +105,7 @@ class Service:
 
     async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
         """See `quorum.net.client_port.Serve`."""
+        self._clients += 1
         try:
             async with background_tasks() as nursery:
                 if names is not None:
@@ -100,6 +114,7 @@ class Service:
                     for body in bodies:
                         nursery.start_soon(self._answer, connection, body)
         finally:
+            self._clients -= 1
             self._end_backup(connection)
 
     async def _check_member(self, connection: Connection, names: tuple[str, ...]) -> None:
@@ -147,7 +162,9 @@ class Service:
         match request:
             case ["hello", int(oldest), int(newest), *_]:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
-                return [*protocol.VERSIONS, self._members()]
+                leader = None if self._why_behind() else server.leader
+                has_room = self._clients <= client_port.CLIENTS_MAX // 2
+                return [*protocol.VERSIONS, self._members(), server.id, leader, has_room]
             case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
                 return await server.propose(envelope)
             case ["propose" | "read" as kind, bytes(header), list(calls)] if _is_batch(calls):
@@ -195,7 +212,7 @@ class Service:
     def _members(self) -> bytes:
         """Encode the members for a client, with the addresses that only the links know."""
         members = self._server.statistics().members
-        known = self._links.peer_addresses
+        known = self._links.peer_addresses if isinstance(self._links, TcpLinks) else {}
         addresses = {name: known[name] for name in members.everyone if name in known}
         return evolve(members, addresses=(addresses | dict(members.addresses)).items()).to_bytes()
 
@@ -308,10 +325,24 @@ class Service:
                 return answer
             self._slow_answers.pop(read_id, None)
             del answer  # or each waiting watcher would keep a copy that no limit counts
-            with trio.move_on_at(deadline) as patience:
-                await self._server.wait_applied(index + 1)
-            if patience.cancelled_caught:
+            if not await self._wait_for_entry(index + 1, deadline):
                 return None
+
+    async def _wait_for_entry(self, index: Index, deadline: float) -> bool:
+        """Return whether the entry was applied in time; raise `Unavailable` if it cannot come."""
+        while trio.current_time() < deadline:
+            with trio.move_on_at(min(deadline, trio.current_time() + BEHIND_CHECK_SECONDS)):
+                await self._server.wait_applied(index)
+                return True
+            if why := self._why_behind():
+                raise Unavailable(why)
+        return False
+
+    def _why_behind(self) -> str:
+        """Return why this server gets no new entries; an empty text if it does."""
+        statistics = self._server.statistics()
+        is_behind = statistics.leader is None or statistics.removed or statistics.stalled
+        return check(statistics).why if is_behind else ""
 
     def _query(self, call: bytes) -> Callable[[Any], bytes]:
         """Return the function of the state that answers a client's query."""

@@ -27,7 +27,6 @@ from quorum.core.messages import Index, NodeId
 from quorum.errors import ConfigError, StateDiffers, Stopped, Unavailable
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
-from quorum.net.tcp import TcpLinks
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
@@ -377,8 +376,7 @@ async def open_replica(
         machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
-        if isinstance(links, TcpLinks):
-            accept_clients(server, links, machine)
+        accept_clients(server, links, machine)
         with serving(machine.holds):
             yield Replica(session)
 

@@ -75,6 +75,17 @@ def fail_after(seconds: float) -> Iterator[None]:
         _deadline.at = outer
 
 
+def seconds_left() -> float:
+    """Return the time that `fail_after` leaves for the calls of this thread; it may be `inf`."""
+    return _deadline.at - monotonic()
+
+
+def timed_out(*, writes: bool) -> TimeoutError:
+    """Return the error for a call that `fail_after` has ended."""
+    outcome = IN_DOUBT if writes else NOT_WRITTEN
+    return TimeoutError(with_outcome("there was no answer in time", outcome))
+
+
 @contextmanager
 def within(seconds: float, manager: AbstractContextManager[T]) -> Iterator[T]:
     """Enter a context manager, or raise `TimeoutError` if that takes longer.
@@ -97,16 +108,20 @@ class ThreadCallers(Callers[Sleeper]):
         self._chain = WakeChain(portal)
         self._spare: deque[Sleeper] = deque(maxlen=SPARE_SLEEPERS_MAX)
 
-    def wait(self, start: Start[T], scope: Cancellable | None = None, *, writes: bool = True) -> T:
-        """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
-        if (thread := get_ident()) == self.portal.thread:
+    def check_thread(self) -> None:
+        """Raise `RuntimeError` if the current thread must not block."""
+        if get_ident() == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
         require_real_threads()  # a patch after the start can freeze the trio thread
+
+    def wait(self, start: Start[T], scope: Cancellable | None = None, *, writes: bool = True) -> T:
+        """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
+        self.check_thread()
         try:
             sleeper = self._spare.pop()
         except IndexError:
             sleeper = Sleeper(self._reply)
-        sleeper.is_awake = thread == main_thread().ident
+        sleeper.is_awake = get_ident() == main_thread().ident
         deadline = _deadline.at
         result: Maybe[T] | None = None
         try:
@@ -119,8 +134,7 @@ class ThreadCallers(Callers[Sleeper]):
             if result is None and scope is not None:
                 self.portal.cancel(scope)
         if result is None:
-            outcome = IN_DOUBT if writes else NOT_WRITTEN
-            raise TimeoutError(with_outcome("there was no answer in time", outcome))
+            raise timed_out(writes=writes)
         if was_woken:  # otherwise the chain still holds it, and will release its lock
             sleeper.result = None
             self._spare.append(sleeper)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import trio
 
-from quorumkit.addresses import Address
+from quorumkit.addresses import Address, format_address
 from quorumkit.dialler.policy import Attempt, Dialler, Lookup
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
@@ -16,13 +16,17 @@ from quorumkit.wakeup import Wakeup
 
 T = TypeVar("T")
 
+OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
+"""Connects to `host:port` over a transport of the user, or raises `OSError`."""
+
 
 async def dial(
     dialler: Dialler,
-    handshake: Callable[[trio.SocketStream, Address], Awaitable[T]],
+    handshake: Callable[[Any, Address], Awaitable[T]],
     nursery: trio.Nursery,
     *,
     source: str | None = None,
+    open_stream: OpenStream | None = None,
 ) -> T:
     """Connect to one of the dialler's servers, and return the result of the handshake.
 
@@ -32,6 +36,7 @@ async def dial(
             at once, so it should change no shared state. All streams but the winner's are closed.
         nursery: runs the lookups, which may outlast this call.
         source: the local IP address from which to connect; None: any.
+        open_stream: replaces TCP and its lookups. Without it, each stream is a `SocketStream`.
 
     Raises:
         DialError: each address was tried once, and none has answered.
@@ -39,13 +44,16 @@ async def dial(
     """
     wakeup = Wakeup()
     race = dialler.race(trio.current_time(), wakeup.wake)
-    streams: dict[Attempt, trio.SocketStream] = {}
+    streams: dict[Attempt, trio.abc.Stream] = {}
     results: dict[Attempt, T] = {}
 
     async def run(attempt: Attempt) -> None:
         try:
-            stream = streams[attempt] = await _connect(attempt.address, source)
-            results[attempt] = await handshake(stream, attempt.server)
+            if open_stream is None:
+                streams[attempt] = await _connect(attempt.address, source)
+            else:
+                streams[attempt] = await open_stream(format_address(attempt.server))
+            results[attempt] = await handshake(streams[attempt], attempt.server)
         except trio.BrokenResourceError as error:
             race.failed(attempt, ConnectionError(str(error)))
         except Exception as error:  # noqa: BLE001 - the race raises those that it does not expect
@@ -53,7 +61,10 @@ async def dial(
         wakeup.wake()
 
     for lookup in race.lookups:
-        nursery.start_soon(_answer, lookup)
+        if open_stream is None:
+            nursery.start_soon(_answer, lookup)
+        else:
+            lookup.answer.set_result([lookup.server[0]])
     try:
         async with background_tasks() as attempts:
             while not results:

@@ -21,13 +21,13 @@ from quorum.calls import batches
 from quorum.machine import sessions
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
-from quorum.net.connection import Connection
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
 from quorum.objects.replicated_object import with_sessions
 from quorum.remote import protocol, service
 from quorum.testing import simulate
 from quorum.testing.cluster import open_cluster
 from tests.quorum.calls.test_slow_calls import MAY_END, Sales, parts, sales
+from tests.quorum.remote.test_client import current_connection
 
 MARK: ContextVar[int] = ContextVar("mark", default=0)
 
@@ -264,7 +264,7 @@ async def test_a_call_that_is_cancelled_at_once_is_not_sent(kind):
         assert sorted(await notes.read(Notes.all)) == [1, 3]
 
 
-async def test_a_call_that_is_cancelled_while_the_outbox_is_full_is_not_sent(monkeypatch):
+async def test_a_call_that_is_cancelled_while_the_outbox_is_full_is_not_sent():
     """Its batch waits for room in the connection."""
     scope = trio.CancelScope()
 
@@ -272,14 +272,15 @@ async def test_a_call_that_is_cancelled_while_the_outbox_is_full_is_not_sent(mon
         with scope:
             await notes.do(Notes.add, 2)
 
-    async def wait_room(_connection, _size):
+    async def make_room(connection):
+        await trio.testing.wait_all_tasks_blocked()
+        connection.is_full = False
         scope.cancel()
-        await trio.lowlevel.checkpoint()
 
     async with opened("client") as (notes, _):
-        monkeypatch.setattr(Connection, "buffered", 1)
-        monkeypatch.setattr(Connection, "wait_room", wait_room)
-        await together((notes.do, Notes.add, 1), (cancelled, notes))
+        connection = current_connection(notes)
+        connection.is_full = True
+        await together((notes.do, Notes.add, 1), (cancelled, notes), (make_room, connection))
         assert await notes.read(Notes.all) == [1]
 
 

@@ -12,9 +12,9 @@ from attrs import define, field
 import quorum
 from benchmarks.cluster import free_ports
 from quorum import Unavailable, blocking, command, migration
-from quorum.net import client_port
-from quorum.remote import channel, service
-from quorum.remote import client as client_module
+from quorum.remote import service
+from quorum.remote.core import client as client_core
+from quorum.remote.core import connection
 from tests.quorum.disk_cluster import until
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
@@ -51,8 +51,7 @@ class Sales:
 
 
 @pytest.fixture(autouse=True)
-def _short_attempts(monkeypatch):
-    monkeypatch.setattr(client_module, "REPEAT_SECONDS", 0.2)
+def _no_earlier_runs():
     RUNS.clear()
     MAY_END.clear()
     yield
@@ -88,7 +87,7 @@ async def sales(directory, seconds=60):
 
 
 async def test_slow_calls_outlast_the_inner_timeouts_and_each_other(tmp_path, nursery):
-    """The command is sent again on new connections. That does not interrupt the read beside it."""
+    """The command outlasts the server's timeout, and is sent again. The read beside it goes on."""
 
     async def read():
         assert await client.read(Sales.report) == 7
@@ -151,8 +150,9 @@ async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path
         return await perform(self, request, connection, number)
 
     monkeypatch.setattr(service.Service, "_perform", greet_slowly)
-    monkeypatch.setattr(channel, "MEMBERS_SECONDS", 0)
-    monkeypatch.setattr(client_module, "REPEAT_SECONDS", 60)
+    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(connection, "HELLO_CHECKS", 1)
+    monkeypatch.setattr(connection, "SILENT_CHECKS_MAX", 600)
     async with sales(tmp_path) as (_, client):
         connections.clear()
         for _ in range(3):
@@ -198,7 +198,7 @@ class Blocker:
 
 async def test_a_query_that_blocks_its_server_runs_once(monkeypatch):
     """The client takes the server for dead, and its repetition gets the first run's answer."""
-    monkeypatch.setattr(client_port, "CHECK_SECONDS", 0.1)
+    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
     monkeypatch.setattr(service, "SLOW_SECONDS", 0.1)
     address, options = parts()
     with blocking.open_replica("a", Blocker(), **options):  # in another thread than the client

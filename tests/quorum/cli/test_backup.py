@@ -265,7 +265,7 @@ async def test_an_abandoned_call_does_not_hide_a_restore_from_its_client(tmp_pat
         with trio.move_on_after(0.01):
             await client.do_or_undo(put, put)
         async with serve(await restored(file), port, Value):
-            while client._calls.claims._running:  # noqa: ASYNC110
+            while client._shared.claims._running:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             with pytest.raises(quorum.ClusterRecovered):
                 await client.read(Value.get)

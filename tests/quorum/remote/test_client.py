@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
+from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -16,10 +17,9 @@ from benchmarks.cluster import free_ports
 from quorum import aio, blocking, command
 from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
 from quorum.cli.app import main
-from quorum.net import client_port
-from quorum.net.framing import frame
+from quorum.net.framing import MAGIC, PREFIX, frame
 from quorum.objects.commands import encode
-from quorum.remote import channel, protocol, service
+from quorum.remote import protocol, service
 from tests.quorum.net.test_tls import Issuer
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
@@ -56,6 +56,11 @@ class App:
 
     def inverse(self) -> float:
         return 1 / self.total
+
+
+def current_connection(client):
+    """Return the connection that gets the new requests of a client of trio, if it has one."""
+    return client._shared.driver._core._current
 
 
 class Servers:
@@ -135,12 +140,11 @@ async def test_a_client_of_another_release_gets_no_converted_results(servers):
 async def test_a_client_is_silent_between_calls_in_the_master_of_uwsgi(servers, monkeypatch):
     """A worker hangs if it is forked while a keepalive has the interpreter's lock."""
     monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(worker_id=lambda: 0))
-    monkeypatch.setattr(channel, "MEMBERS_SECONDS", 0.1)
     await servers.start("a")
     async with quorum.connect([servers.at["a"]]) as client:
         await client.do(App.add, 1)
         with trio.fail_after(30):
-            while client._calls.channel._nursery.child_tasks:  # noqa: ASYNC110 - it has no event
+            while client._shared.driver._core.deadline < inf:  # noqa: ASYNC110 - it has no event
                 await trio.sleep(0.05)
         assert await client.do(App.add, 1) == 2
 
@@ -236,10 +240,10 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
         with pytest.raises(TypeError, match="has no method"):
             await client.part(lambda app: app.total).read(Counter.get)
         with pytest.raises(TypeError, match="is a command"):
-            await client._calls.attempt("watch", encode(App.add, 1), b"", False, b"")
+            await client._ask("watch", encode(App.add, 1), b"")
         for message in (frame(b"text"), protocol.pack(1, "unknown"), protocol.pack(-1, "status")):
             async with await trio.open_tcp_stream("127.0.0.1", servers.ports["a"]) as raw:
-                await (await client_port.introduce(raw, None, "")).send_all(message)
+                await raw.send_all(PREFIX + MAGIC + message)
                 with suppress(trio.BrokenResourceError):
                     assert not any(b"".join([data async for data in raw]))  # keepalives at most
         assert await client.read(App.get) == 0
@@ -276,8 +280,8 @@ async def test_a_client_stays_with_its_cluster(servers):
         await servers.replicas[name].do(App.add, 1)
     async with quorum.connect([servers.at["a"], servers.at["b"]], timeout=2.5) as client:
         await client.do(App.add, 1)
-        servers.scopes["a"].cancel()
-        while client._calls.channel._line:  # noqa: ASYNC110 - a request to it would be in doubt
+        servers.scopes[(await client.status()).leader].cancel()
+        while current_connection(client):  # noqa: ASYNC110 - a request to it would be in doubt
             await trio.sleep(0.01)
         with pytest.raises(quorum.Unavailable, match="not a member of the cluster with ID"):
             await client.do(App.add, 1)

@@ -12,9 +12,10 @@ from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.calls import batches
 from quorum.net import client_port, connection
 from quorum.net.framing import PREFIX
-from quorum.remote import answers, channel, protocol
+from quorum.remote import answers, protocol
+from quorum.remote.core import client as client_core
 from tests.quorum.net.test_tls import Issuer
-from tests.quorum.remote.test_client import App, Servers
+from tests.quorum.remote.test_client import App, Servers, current_connection
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ async def test_a_call_while_the_connection_closes_is_repeated(secure, monkeypatc
 
     monkeypatch.setattr(trio.SocketStream, "aclose", close_slowly)
     await trio.sleep(0.01)
-    secure._calls.channel._line.connection.scope.cancel()
+    secure._shared.driver._core.disconnected(current_connection(secure), "cut", trio.current_time())
     await closing.wait()
     assert await secure.do(App.add, 1) == 2
 
@@ -54,12 +55,12 @@ async def test_a_full_outbox_drops_no_request_and_no_reply(secure, monkeypatch):
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 5000)
     monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 4900)
     monkeypatch.setattr(answers, "BATCH_BYTES_MAX", 4900)
-    leases, line = secure.part(lambda app: app.leases), secure._calls.channel._line
+    leases, line = secure.part(lambda app: app.leases), current_connection(secure)
     for call in ((leases.do, Leases.put, "k", "v" * 2000), (leases.read, Leases.get, "k")):
         async with trio.open_nursery() as tasks:
             for _ in range(20):
                 tasks.start_soon(*call)
-    assert secure._calls.channel._line is line
+    assert current_connection(secure) is line
 
 
 async def test_changes_that_exceed_one_reply_come_in_several(secure, monkeypatch):
@@ -76,7 +77,7 @@ async def test_changes_that_exceed_one_reply_come_in_several(secure, monkeypatch
 
 async def test_a_connected_client_learns_of_new_members(servers, monkeypatch):
     """Otherwise it is lost when all servers that it knew have been replaced."""
-    monkeypatch.setattr(channel, "MEMBERS_SECONDS", 0.02)
+    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
     await servers.start("a")
     await servers.start("b", join=True)
     first, second = (servers.replicas[name].server for name in "ab")
@@ -86,7 +87,8 @@ async def test_a_connected_client_learns_of_new_members(servers, monkeypatch):
         async with quorum.connect(servers.at["b"]) as operator:
             while "b" not in (await operator.status()).members.voters:  # noqa: ASYNC110
                 await trio.sleep(0.02)
-            await trio.sleep(0.05)
+            while len(client._shared.cluster.names) < 2:  # noqa: ASYNC110
+                await trio.sleep(0.02)
             await operator.remove_member("a")
         servers.scopes["a"].cancel()
         await second.wait_leader()

@@ -17,6 +17,7 @@ from quorum.machine import sessions
 from quorum.machine.session_requests import close_request, command_request, open_request
 from quorum.machine.state_machine import WithoutResult, snapshot_bytes
 from quorum.net import client_port
+from quorum.net.framing import MAGIC, PREFIX
 from quorumkit.addresses import parse_address
 from tests.quorum.machine.test_sessions import entries_of
 from tests.quorum.remote.test_client import App, Servers
@@ -86,7 +87,7 @@ async def test_the_buffers_of_all_clients_are_limited(nursery, monkeypatch, capl
     await servers.start("a")
     streams = [await trio.open_tcp_stream(*parse_address(servers.at["a"])) for _ in range(3)]
     for stream in streams:
-        await client_port.introduce(stream, None, "a")
+        await stream.send_all(PREFIX + MAGIC)
         await stream.send_all(struct.pack("<II", 1 << 20, 0) + bytes(200_000))
     async with quorum.connect(servers.at["a"]) as client:
         assert 1 == await client.do(App.add, 1)

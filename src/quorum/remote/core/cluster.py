@@ -1,0 +1,75 @@
+"""What a client knows about its cluster.
+
+A client of asyncio or of threads has a second core in the trio thread, which renews its locks.
+Both cores share these objects. That needs no lock, because each value is replaced as a whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from quorum.core.messages import ClusterId, Members
+from quorum.errors import ConfigError, WrongCluster
+from quorumkit.addresses import Address, parse_address
+from quorumkit.cluster_ids import succeeds
+
+
+class KnownCluster:
+    """The ID of the cluster, and the addresses that were given or learned from its servers."""
+
+    def __init__(self, servers: Iterable[str]) -> None:
+        self._given = dict(map(_parse_server, servers))
+        if not self._given:
+            raise ConfigError("a client needs the address of at least one server")
+        self.names = self._given
+        """The name that each server's certificate must contain, by the server's address."""
+        self.id: ClusterId = ""
+
+    def check(self, members: Members) -> None:
+        """Raise `WrongCluster` if these are the members of another cluster.
+
+        A client follows its cluster through a recovery, and never returns to the old servers.
+        """
+        ours, theirs = self.id, members.cluster_id
+        if ours and theirs != ours and not succeeds(theirs, ours):
+            raise WrongCluster(f"it is not a member of the cluster with ID {ours}")
+
+    def learn(self, members: Members) -> None:
+        """Add the members' addresses to the given ones; see `check` for the error."""
+        self.check(members)
+        learned = {}
+        for name, address in members.addresses:
+            with suppress(ValueError):  # a server with a `Link` of its own may have any address
+                learned[parse_address(address)] = name
+        self.id, self.names = members.cluster_id, learned | self._given
+
+
+class View:
+    """The cluster that a caller believes to be using. Each watch has a view of its own.
+
+    Requests fail with `ClusterRecovered` while this differs from the cluster that they would reach.
+    The view changes only when a caller takes that error, so a cancellation cannot swallow it.
+    """
+
+    def __init__(self) -> None:
+        self.cluster_id: ClusterId = ""
+
+    def admits(self, cluster_id: ClusterId) -> bool:
+        """Return whether a request may be sent to this cluster."""
+        self.cluster_id = self.cluster_id or cluster_id
+        return self.cluster_id == cluster_id
+
+    def tell_again(self) -> None:
+        """Let the next request fail too, because the error has not reached the application."""
+        self.cluster_id = "an earlier cluster"
+
+
+def _parse_server(text: str) -> tuple[Address, str]:
+    """Return the address in `[name=]host:port`, and the name that the certificate must contain."""
+    name, _, rest = text.strip().rpartition("=")
+    try:
+        address = parse_address(rest)
+    except ValueError as error:
+        raise ConfigError(f"a server is host:port or name=host:port: {error}") from None
+    return address, name or address[0]

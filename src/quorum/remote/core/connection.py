@@ -1,0 +1,226 @@
+"""A client's end of one connection, as bytes in and bytes out: TLS, frames and the handshake.
+
+Only the connection judges whether its server is still there. It counts checks instead of seconds,
+so a process that was suspended reads its pending data before it gives the server up.
+"""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import frozen
+
+from quorum.core.messages import Members, NodeId
+from quorum.errors import ProposalError, ProtocolError
+from quorum.net.client_port import BODY_BYTES_MAX
+from quorum.net.connection import KEEPALIVE, READ_BYTES, RECEIVING
+from quorum.net.framing import MAGIC, PREFIX, FrameReader
+from quorum.net.tls import Tls, check_server_name
+from quorum.remote import protocol
+from quorum.remote.core.cluster import KnownCluster
+from quorumkit.addresses import Address
+from quorumkit.versions import Versions
+
+if TYPE_CHECKING:
+    from quorum.remote.core.requests import ClientRequest
+
+CHECK_SECONDS: Final = 0.5
+"""Seconds between two calls of `ClientConnection.check`."""
+
+KEEPALIVE_CHECKS: Final = 2
+"""Checks without any output after which a keepalive is sent."""
+
+HELLO_CHECKS: Final = 4
+"""Checks after which `hello` is repeated, to follow the members and the leader."""
+
+SUSPECT_CHECKS: Final = 2
+"""Checks without a reply to `hello` after which the client looks for a better server."""
+
+SILENT_CHECKS_MAX: Final = 6
+"""Checks without any data after which the connection counts as broken."""
+
+_HELLO: Final = protocol.pack(0, "hello", *protocol.VERSIONS)
+
+
+@frozen
+class Greeting:
+    """A server's reply to `hello`. A server of release 0.3 names only the members."""
+
+    members: Members
+    server: NodeId | None = None
+    leader: NodeId | None = None
+    has_room: bool = False
+    """True if the server invites further clients to move to it."""
+
+    @property
+    def is_behind(self) -> bool:
+        """True if the server says that it has no leader, has left, or has a stalled disk."""
+        return self.server is not None and self.leader is None
+
+
+class ClientConnection:
+    """One connection to a server.
+
+    A driver begins with the handshake: until there is a `greeting`, it sends `take_output()` and
+    passes the server's data to `receive`. After that only the core uses this object.
+    """
+
+    def __init__(self, server: Address, cluster: KnownCluster, tls: Tls | None) -> None:
+        self.server, self._cluster = server, cluster
+        self.greeting: Greeting | None = None
+        self.requests: dict[int, ClientRequest] = {}
+        """The requests that wait for a reply, by number."""
+        self.is_full = False
+        """Set by the driver while it holds bytes that the network has not taken."""
+        self.batches_answered = 0
+        self.checks_retired = 0
+        """The checks since the core has stopped using this connection for new requests."""
+        self._tls = None if tls is None else _Encryption(tls, cluster.names.get(server, server[0]))
+        self._reader = FrameReader(limit=BODY_BYTES_MAX)
+        self._clear_text, self._frames = PREFIX + MAGIC, [_HELLO]
+        self._last_number = 0
+        self._hello_number: int | None = 0
+        """The number of the `hello` that has no reply yet."""
+        self._checks_since_output = self._checks_since_hello = 0
+        self._checks_since_data = self._checks_since_progress = 0
+
+    @property
+    def has_output(self) -> bool:
+        """True if `take_output` has frames."""
+        return bool(self._frames)
+
+    @property
+    def is_silent(self) -> bool:
+        """True if not even a keepalive has come for `SILENT_CHECKS_MAX` checks."""
+        return self._checks_since_data > SILENT_CHECKS_MAX
+
+    @property
+    def suspicion(self) -> str:
+        """Why another server would probably answer sooner; empty if there is no such reason."""
+        unanswered_checks = min(self._checks_since_hello, self._checks_since_progress)
+        if self._hello_number is not None and unanswered_checks >= SUSPECT_CHECKS:
+            return "it has stopped answering"
+        return "it has no leader" if self.greeting and self.greeting.is_behind else ""
+
+    def send(self, *fields: object) -> int:
+        """Queue a request and return its number; raise ValueError if it is too large."""
+        self._last_number += 1
+        self._frames.append(protocol.pack(self._last_number, *fields))
+        return self._last_number
+
+    @property
+    def output_bytes(self) -> int:
+        """The size of the frames that `take_output` would return."""
+        return sum(map(len, self._frames))
+
+    def take_output(self) -> bytes:
+        """Return the bytes for the server."""
+        self._checks_since_output = 0
+        data, self._clear_text = self._clear_text, b""
+        if self._tls is not None and not self._tls.is_established:
+            return data + self._tls.encrypt(b"")
+        frames, self._frames = b"".join(self._frames), []
+        return data + (frames if self._tls is None else self._tls.encrypt(frames))
+
+    def receive(self, data: bytes) -> list[list[Any]]:
+        """Take bytes from the server, or none at the end of the stream, and return the replies.
+
+        Raise `OSError`, or one of `choice.FAULTS`, if the connection has become useless.
+        """
+        if not data:
+            raise ConnectionError("it closed the connection" if self.greeting else _REFUSED)
+        self._checks_since_data = 0
+        bodies = self._reader.feed(data if self._tls is None else self._tls.decrypt(data))
+        if bodies or self._reader.buffered:  # a keepalive does not prove that the server hears us
+            self._checks_since_progress = 0
+        replies = []
+        for body in bodies:
+            if body != RECEIVING:
+                reply = protocol.unpack(body)
+                if reply[0] == self._hello_number:
+                    self._take_greeting(reply)
+                else:
+                    replies.append(reply)
+        return replies
+
+    def check(self) -> None:
+        """Count the time, and queue a `hello` or a keepalive if one is due."""
+        self._checks_since_output += 1
+        self._checks_since_hello += 1
+        self._checks_since_data += 1
+        self._checks_since_progress += 1
+        is_slow = self._checks_since_progress > 1 and any(
+            not request.is_long_poll for request in self.requests.values()
+        )
+        if self._hello_number is None and (is_slow or self._checks_since_hello >= HELLO_CHECKS):
+            self._hello_number = self.send("hello", *protocol.VERSIONS)
+            self._checks_since_hello = 0
+        elif self._checks_since_output >= KEEPALIVE_CHECKS and not self.is_full:
+            self._frames.append(KEEPALIVE)
+
+    def _take_greeting(self, reply: list[Any]) -> None:
+        self._hello_number = None
+        try:
+            greeting = _read_greeting(protocol.result_of(reply))
+        except ProposalError:  # the server is overloaded
+            if self.greeting is None:
+                raise
+        else:
+            self._cluster.check(greeting.members)
+            self.greeting = greeting
+
+
+_REFUSED: Final = (
+    "it refused this client: check the TLS settings, and see the server's log. A server of "
+    "quorumkit 0.2 refuses all later clients"
+)
+
+
+def _read_greeting(result: object) -> Greeting:
+    match result:
+        case [int(oldest), int(newest), bytes(members), *rest]:
+            protocol.agree(client=protocol.VERSIONS, server=Versions(oldest, newest))
+        case _:
+            raise ProtocolError("its handshake is invalid")
+    match rest:
+        case [str(server), str() | None as leader, bool(has_room), *_]:
+            return Greeting(Members.from_bytes(members), server, leader, has_room)
+        case _:
+            return Greeting(Members.from_bytes(members))
+
+
+class _Encryption:
+    """TLS in memory, so that all drivers share it."""
+
+    def __init__(self, tls: Tls, name: str) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._ssl = tls.client_context().wrap_bio(self._incoming, self._outgoing)
+        self._name = name
+        self.is_established = False
+        self.decrypt(b"")  # makes the first message of the handshake
+
+    def encrypt(self, data: bytes) -> bytes:
+        if data:
+            self._ssl.write(data)
+        return self._outgoing.read()
+
+    def decrypt(self, data: bytes) -> bytes:
+        self._incoming.write(data)
+        parts = []
+        try:
+            with suppress(ssl.SSLWantReadError):
+                if not self.is_established:
+                    self._ssl.do_handshake()
+                    check_server_name(self._ssl, self._name)
+                    self.is_established = True
+                while part := self._ssl.read(READ_BYTES):
+                    parts.append(part)
+        except ssl.SSLCertVerificationError as error:
+            raise ProtocolError(
+                f"its TLS certificate is not accepted: {error.verify_message}"
+            ) from error
+        except ssl.SSLError as error:
+            raise ProtocolError(f"TLS has failed: {error.reason or error}") from error
+        return b"".join(parts)

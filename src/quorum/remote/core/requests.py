@@ -1,0 +1,170 @@
+"""A *call* is what one caller waits for. A *request* carries calls, and is repeated as a whole."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from quorum.calls import batches
+from quorum.core.messages import ClusterId
+from quorum.errors import ClusterRecovered, CommandFailed
+from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
+from quorum.objects.failures import as_own_type
+from quorum.remote.core.cluster import View
+
+if TYPE_CHECKING:
+    from quorum.objects.commands import CommandMethod
+    from quorum.remote.core.connection import ClientConnection
+    from quorum.remote.core.session import SessionWindow
+    from quorumkit.addresses import Address
+
+R = TypeVar("R")
+
+WRITE, READ, WATCH, OPEN_SESSION = "write", "read", "watch", "open_session"
+"""The operations that are not sent as they are. All others are named as in `service`."""
+
+_CHANGING: Final = (WRITE, "change", "transfer", "upgrade")
+_STOPPABLE: Final = (READ, WATCH, "upgrade")
+_COSTLY: Final = (*_STOPPABLE, "backup", "backup_part")
+
+
+class RemoteCall(Generic[R]):
+    """One call of a client. The caller makes it, and a driver carries it out.
+
+    Args:
+        operation: what the server is to do.
+        data: the encoded method call of a write or a read; otherwise a tuple of arguments.
+        decode: makes the result from the server's answer.
+        view: the cluster that the caller believes to be using.
+        command: the method of a write.
+
+    """
+
+    is_patient = False
+    """True for a write that has no timeout."""
+    is_over = False
+    """True if it has an answer or an error, or was cancelled."""
+    answer: Any = None
+    error: Exception | None = None
+    recovered_as: ClusterId = ""
+    """The new cluster, if the error is `ClusterRecovered`."""
+    request: ClientRequest | None = None
+    waiter: Any = None
+    """Whatever the driver needs in order to wake the caller."""
+
+    def __init__(
+        self,
+        operation: str,
+        data: Any,
+        decode: Callable[[Any], R],
+        view: View,
+        command: CommandMethod | None = None,
+    ) -> None:
+        self.operation, self.data, self._decode = operation, data, decode
+        self.view, self.command = view, command
+
+    @property
+    def writes(self) -> bool:
+        """True if the call changes something, so that its outcome can be in doubt."""
+        return self.operation in _CHANGING
+
+    def result(self) -> R:
+        """Return the result or raise the error. Only the caller may do this."""
+        if self.error is None:
+            return self._decode(self.answer)
+        if isinstance(self.error, ClusterRecovered):
+            self.view.cluster_id = self.recovered_as
+        raise as_own_type(self.error) if isinstance(self.error, CommandFailed) else self.error
+
+
+class ClientRequest:
+    """One message to a server, with all its attempts."""
+
+    connection: ClientConnection | None = None
+    """Where the present attempt waits for its reply; None between two attempts."""
+    number = 0
+    """The number of the present attempt in its connection."""
+    sent_at = -inf
+    paused_until = inf
+    """The time of the next attempt, after a server has said that it is overloaded."""
+    pauses: Iterator[float] | None = None
+    in_doubt = False
+    """True if an attempt that has ended may have taken effect."""
+    session: SessionWindow | None = None
+    sequence = 0
+    read_id = b""
+    """The ID by which a server recognizes the repetition of a slow query."""
+    is_long_poll = False
+    """True for a watch that asks the server to wait for a change."""
+    too_old: frozenset[Address] = frozenset()
+    """The servers whose release does not know the query."""
+
+    def __init__(self, calls: list[RemoteCall[Any]], deadline: float) -> None:
+        first = calls[0]
+        self.operation, self.view, self.writes = first.operation, first.view, first.writes
+        self.calls: list[RemoteCall[Any] | None] = list(calls)
+        """The calls by their position in the batch; None for those that wait for it no longer."""
+        self.waiting = len(calls)
+        self.deadline = deadline
+        for call in calls:
+            call.request = self
+
+    @property
+    def is_batch(self) -> bool:
+        """True if the server answers each of the calls separately."""
+        return self.operation in (WRITE, READ)
+
+    @property
+    def is_stoppable(self) -> bool:
+        """True if a server should be told when no caller waits any more, to free its thread."""
+        return self.operation in _STOPPABLE
+
+    @property
+    def is_costly(self) -> bool:
+        """True if another server would begin slow work again, such as a query or a snapshot."""
+        return self.operation in _COSTLY and not self.is_long_poll
+
+    @property
+    def may_have_happened(self) -> bool:
+        """True if the request changes something, and a server may have received it."""
+        return self.in_doubt or (self.writes and self.connection is not None)
+
+    def fields(self) -> tuple[object, ...]:
+        """Return the message of the next attempt, without the calls that were cancelled."""
+        if self.is_batch:
+            calls = [GAP if call is None else call.data for call in self.calls]
+            if self.session is None:
+                return "read", self.read_id, calls
+            return "propose", self.session.header(self.sequence), calls
+        (call,) = filter(None, self.calls)
+        if self.operation == WATCH:
+            return "watch", *call.data, self.is_long_poll, self.read_id
+        if self.operation == "change":
+            return "change", *call.data, self.in_doubt
+        return "propose" if self.operation == OPEN_SESSION else self.operation, *call.data
+
+
+def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
+    """Group calls that were made together into those that can share a request."""
+    groups: list[list[RemoteCall[Any]]] = []
+    open_batches: dict[tuple[str, bool], tuple[list[RemoteCall[Any]], int, int]] = {}
+    for call in calls:
+        command, kind = call.command, (call.operation, call.is_patient)
+        if call.operation not in (WRITE, READ):
+            groups.append([call])
+            continue
+        size = len(call.data) + CALL_OVERHEAD_BYTES
+        moments = int(command is not None and command.uses_moment)
+        batch, batch_size, batch_moments = open_batches.get(kind, ([], 0, 0))
+        if (
+            0 < len(batch) < batches.BATCH_CALLS_MAX
+            and batch_size + size <= batches.BATCH_BYTES_MAX
+            and batch_moments + moments <= batches.MOMENTS_MAX
+        ):
+            batch.append(call)
+            open_batches[kind] = batch, batch_size + size, batch_moments + moments
+        else:
+            groups.append([call])
+            open_batches[kind] = groups[-1], size, moments
+    return groups

@@ -1,0 +1,161 @@
+"""The client's core in its simulator: random runs, and one story for each rule about servers."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from itertools import pairwise
+
+import pytest
+
+from quorum import Indeterminate, Stopped, Unavailable
+from quorum.net.connection import RECEIVING
+from quorum.net.framing import frame
+from quorum.remote.core.requests import READ, WATCH
+from tests.simulation.client.run import run
+from tests.simulation.client.world import NAMES, TIMEOUT, World
+
+
+@pytest.mark.long
+def test_no_promise_is_broken():
+    """The faults really strike: calls end in each possible way."""
+    outcomes = sum(map(run, range(40)), Counter[str]())
+    assert outcomes.keys() == {"success", "Unavailable", "Indeterminate"}
+
+
+def test_a_seed_determines_its_run():
+    """So a violation can be replayed."""
+    assert run(1) == run(1) != run(2)
+
+
+def connected(seed=0):
+    """Return a world whose client has a connection and a session."""
+    world = World(seed)
+    world.seconds_for()
+    return world
+
+
+def at_a_follower():
+    world = connected()
+    world.cluster.leader = min({*NAMES} - {world.server})
+    world.run_for(3)
+    return world
+
+
+def test_clients_that_only_watch_spread_over_the_servers():
+    """All of them were given the same list."""
+    worlds = [World(seed) for seed in range(12)]
+    for world in worlds:
+        for _ in range(15):
+            world.seconds_for(WATCH)
+    assert {world.server for world in worlds} == {*NAMES}
+
+
+@pytest.mark.parametrize("obstacle", [None, "frozen", "crowded"])
+def test_a_busy_client_moves_to_the_leader_if_it_can_and_no_call_waits_for_that(obstacle):
+    """A leader whose address drops packets is as in a cluster behind a load balancer."""
+    world = at_a_follower()
+    follower, leader = world.server, world.cluster.leader
+    if obstacle:
+        getattr(world, obstacle).add(leader)
+    assert max(world.seconds_for() for _ in range(40)) < 0.1
+    assert world.server == (follower if obstacle else leader)
+    assert len(world.dial_times) == 2
+
+
+@pytest.mark.parametrize("fault", ["frozen", "leaderless"])
+def test_a_write_goes_on_at_another_server_within_three_seconds(fault):
+    """Its server keeps the connection open, and never answers."""
+    world = connected()
+    getattr(world, fault).add(world.server)
+    assert world.seconds_for() < 3
+
+
+def test_a_slow_query_is_not_begun_again_while_its_server_lives():
+    """A write beside it moves on."""
+    world = connected()
+    first = world.server
+    world.leaderless.add(first)
+    read = world.call(READ)
+    world.seconds_for()
+    world.run_for(2)
+    assert world.server != first
+    assert not read.is_over
+
+
+def test_a_slow_upload_that_makes_progress_stays_with_its_server():
+    """The server can answer nothing until the request is complete, but reports its progress."""
+    world = connected()
+    ((connection, wire),) = world.wires.items()
+    wire.serve = lambda *_: None
+    call = world.call()
+    for _ in range(11):
+        world.run_for(0.5)
+        wire.reply(frame(RECEIVING))
+    assert (list(world.wires), call.is_over) == ([connection], False)
+
+
+def test_only_a_write_that_was_sent_is_in_doubt():
+    """The second one finds no connection. Its error names the server and the reason."""
+    world = connected()
+    world.frozen.update(NAMES)
+    sent = world.call()
+    world.run_for(TIMEOUT + 1)
+    unsent = world.call()
+    world.run_for(TIMEOUT + 1)
+    assert (type(sent.error), type(unsent.error)) == (Indeterminate, Unavailable)
+    assert ":1: no data has come for 3 s" in str(unsent.error)
+
+
+def test_an_outage_is_logged_once_and_its_dials_back_off(caplog):
+    """The pauses vary, so that many clients do not return at the same moment."""
+    caplog.set_level(logging.INFO)
+    world = World(0)
+    world.down.update(NAMES)
+    call = world.call()
+    call.is_patient = True
+    world.run_for(60)
+    pauses = [later - earlier for earlier, later in pairwise(world.dial_times[10:])]
+    assert 0.5 <= min(pauses) < 0.9 * max(pauses)
+    world.down.clear()
+    world.run_for(2)
+    assert call.result() == call.data
+    assert [record.event for record in caplog.records] == ["client_waits", "client_goes_on"]
+
+
+def test_a_blocked_loop_fails_no_call():
+    """The call had not even a connection, and the loop is blocked for longer than the timeout."""
+    world = World(0)
+    call = world.call()
+    world.run_for(0.001)
+    world.block(2 * TIMEOUT)
+    world.run_for(2 * TIMEOUT + 1)
+    assert call.result() == call.data
+
+
+def test_an_idle_client_connects_again_by_itself_and_renews_its_session():
+    """So it follows the members, and its next write cannot be in doubt about an old session."""
+    world = connected()
+    for wire in world.wires.values():
+        wire.cut()
+    world.run_for(400)
+    assert len(world.wires) == 1
+    world.cluster.sessions.clear()
+    before = world.served.total()
+    world.seconds_for()
+    assert world.served.total() == before + 2  # one request opens a session, and one writes
+
+
+def test_closing_says_which_writes_were_sent():
+    """Later calls fail too, and no connection stays open."""
+    world = connected()
+    sent = world.call()
+    world.run_for(0.001)
+    world.close()
+    late = world.call()
+    world.run_for(1)
+    assert [(type(it.error), it.error.in_doubt) for it in (sent, late)] == [
+        (Stopped, True),
+        (Stopped, False),
+    ]
+    assert not world.wires
