@@ -141,7 +141,7 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Replica.look`. Here `peek` and `look` are the same."""
-        if self.server._has_thread:  # noqa: SLF001 - of the same module
+        if self.inner._look_waits:  # noqa: SLF001 - its facade
             return self.callers.run(
                 lambda: self.inner.look(question, *args, **kwargs), writes=False
             )

@@ -29,6 +29,8 @@ BEHIND_MAX = 1_000
 """Entries that a server may lack and still be ready. A busy server may lack more, as long as it
 applies each entry within about an election timeout of its commit."""
 NO_VOTE = "its vote does not count yet"
+"""The reason of a server that has caught up, but has no vote."""
+NOT_COMPARED = "its state has not been compared with that of the other servers yet"
 """The reason of a server that lacks nothing else."""
 
 
@@ -75,6 +77,8 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return str(statistics.difference)
     if statistics.awaits_comparison:
         return "its state differed from that of the majority, and has not been compared again yet"
+    if statistics.needs_state:
+        return "its log gives another state with this code, so it waits for the leader's state"
     if statistics.leader is None:
         return _why_no_leader(statistics)
     if not statistics.caught_up:
@@ -84,7 +88,9 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
     members = statistics.members
     is_joining = statistics.promotes_learners or statistics.id in members.joining
     is_observer = statistics.id in members.learners and not is_joining
-    return "" if statistics.vote_counts or is_observer else NO_VOTE
+    if not (statistics.vote_counts or is_observer):
+        return NO_VOTE
+    return NOT_COMPARED if statistics.awaits_agreement else ""
 
 
 def _why_no_leader(statistics: Statistics) -> str:

@@ -13,5 +13,5 @@ def restored_ahead_of_the_log(patch):
     """Gives a machine on disk a snapshot that the log may still lose."""
     create = Applier.__init__
     patch.setattr(
-        Applier, "__init__", lambda *args, **rest: create(*args, **rest | {"durable_index": None})
+        Applier, "__init__", lambda *args, **rest: create(*args, **rest | {"wait_durable": None})
     )

@@ -34,7 +34,8 @@ async def open_node(
     """Run a member of a cluster with these features until the block ends.
 
     A server is ready before its cluster has formed: requests are held for `config.hold` seconds.
-    Use `RunningNode.wait_leader` to wait for longer.
+    Use `RunningNode.wait_leader` to wait for longer. At the end of the block a leader hands over,
+    and a server saves its state, so that no old command runs again at its next start.
 
     Args:
         config: the settings; they say whether the node is a server, and where it finds the others.
@@ -74,4 +75,6 @@ async def open_node(
             reload=reload,
             wall_clock=time.time,
         )
-        yield await stack.enter_async_context(node)
+        running = await stack.enter_async_context(node)
+        yield running
+        await running.hand_over()

@@ -13,6 +13,7 @@ from catalog.store.snapshot import HEADER
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
+from quorum.machine.command_code import checksum_of_code
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
 from quorum.objects.active_schema import ActiveSchema, release_of
@@ -58,6 +59,16 @@ class StoreMachine(StateMachine):
     def digest_format(self) -> bytes:
         """Servers of two releases compare their states, if their snapshots have one format."""
         return HEADER
+
+    @property
+    def command_code(self) -> dict[str, int]:
+        """A checksum of each command, and of the triggers of each table."""
+        schema = self._db.schema
+        code = {tag: checksum_of_code([kind.apply], kind) for tag, kind in schema.commands.items()}
+        for name, table in schema.tables.items():
+            triggers = [trigger for _, trigger in (*table.change_triggers, *table.commit_triggers)]
+            code[f"the triggers of {name}"] = checksum_of_code(triggers)
+        return code
 
     def apply(self, entries: Entries) -> Sequence[int | bytes | WithoutResult]:
         """Apply entries, and return their outcomes in the encoding in which sessions keep them.

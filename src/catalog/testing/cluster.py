@@ -34,6 +34,7 @@ from catalog.node.running import RunningNode
 from catalog.node.server import RunningServer
 from catalog.testing.network import Network, Transports
 from quorum.config import Tuning
+from quorum.trio.server import simulate_crash
 from quorumkit.addresses import Address, format_address
 from quorumkit.nursery import background_tasks
 from quorumkit.simulation.scheduling import without_threads
@@ -127,6 +128,8 @@ class Cluster:
         """Stop a node without telling the others. Only the data of a server remains."""
         machine = self._machines[name]
         if machine.scope is not None:
+            if (node := self.nodes.get(name)) and node.raft:
+                simulate_crash(node.raft)
             machine.scope.cancel()
             await machine.ended.wait()
 

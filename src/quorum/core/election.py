@@ -29,7 +29,8 @@ def election_timeout(state: State) -> None:
     if lost_data := readiness.lost_majority(state):
         state.warn("majority_lost", f"finds that {describe_loss(lost_data)}")
     may_lead = membership.may_lead(state)
-    if state.stalled or not (may_lead or state.log.members.is_voter(state.id)):
+    is_unfit = state.stalled or state.needs_state
+    if is_unfit or not (may_lead or state.log.members.is_voter(state.id)):
         # This server cannot lead, so it only forgets its leader. Otherwise a removed server and its
         # callers would wait for that leader for ever.
         become_follower(state, state.term, None, "no leader was heard")
@@ -189,5 +190,6 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
         and sender == state.leader
         and membership.has_vote(state.log.members, state)
         and not state.stalled
+        and not state.needs_state
     ):
         campaign(state, pre_vote=False, disrupt=True)

@@ -220,6 +220,11 @@ class SnapshotSent:
     ok: bool
 
 
+@frozen
+class StateDiscarded:
+    """The state machine's state is wrong, and the log cannot repair it (`extensions.repair`)."""
+
+
 Event: TypeAlias = (
     Received
     | PeerStopped
@@ -238,5 +243,6 @@ Event: TypeAlias = (
     | SnapshotRequested
     | SnapshotArrived
     | SnapshotSent
+    | StateDiscarded
 )
 """Anything that a driver tells the core."""

@@ -44,6 +44,9 @@ ENTRIES_MAX = 1 << 20
 MEMBERS_BYTES_MAX = 1 << 16
 """The size limit of a configuration, enough for hundreds of servers with their addresses."""
 
+NO_VERSION = 0
+"""The version that a follower reports while it needs the leader's state (`extensions.repair`)."""
+
 VERSION_MAX = (1 << 32) - 1
 """The highest version of a machine."""
 
@@ -373,7 +376,7 @@ class AppendReply:
     hint_term: Term = 0
     """When refused: the follower's term at `hint_index` (0 if it does not know)."""
     version: int = 1
-    """The highest version of commands that the follower's machine understands."""
+    """The highest version of commands that the follower's machine understands, or `NO_VERSION`."""
     promise: float = float("-inf")
     """Until then, by the leader's clock, the follower votes for no other server."""
     release: int = 0

@@ -75,6 +75,10 @@ class Progress:
     """The index of the last snapshot that was sent to it; 0 when it has caught up since."""
     snapshot_round: int = -1
     """The round in which that snapshot arrived. Rejections up to this round are out of date."""
+    state_needed_at: Index = 0
+    """While it needs our state, the oldest snapshot that would do (see `extensions.repair`)."""
+    next_repair: float = float("-inf")
+    """The earliest time at which that snapshot is sent again."""
     server_id: ServerId = ""
     """The peer's server ID: from its replies, or from the configuration until it has replied."""
     counts: bool = True

@@ -47,6 +47,7 @@ from quorum.core.events import (
     SnapshotArrived,
     SnapshotRequested,
     SnapshotSent,
+    StateDiscarded,
     TransferRequested,
     UpgradeProposed,
 )
@@ -57,6 +58,7 @@ from quorum.core.extensions import (
     identity,
     outvoted,
     readiness,
+    repair,
     screening,
     versions,
 )
@@ -118,6 +120,7 @@ class Raft:
         machine_release: int = 0,
         searching: bool = False,
         applied: Index = 0,
+        must_agree: bool = False,
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
 
@@ -125,8 +128,9 @@ class Raft:
         that is to be added later starts with none. `random` must differ between servers and starts.
         `machine_version` is the highest version of commands that the machine here understands. With
         `searching` a server with an empty log starts no election before the event `SearchEnded`.
-        `applied` is the last entry of a machine that has kept its state on disk. It is 0, or an
-        entry from the snapshot's mark on; `Restore` and `Apply` are then left out up to there.
+        `applied` is the last entry of a machine that has its state already. It is 0, or an entry
+        from the snapshot's mark on; `Restore` and `Apply` are then left out up to there. With
+        `must_agree` the server is not ready before a comparison (`Statistics.awaits_agreement`).
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -146,6 +150,7 @@ class Raft:
             applied=applied,
             applying=applied or log.mark.index,
         )
+        state.comparison.is_required = must_agree
         if config.lease_drift is not None:
             state.heard = now  # a lease granted before a restart must expire first
         if applied:
@@ -277,6 +282,8 @@ class Raft:
                 self._receive_snapshot(event)
             case SnapshotSent():
                 snapshots.on_snapshot_sent(state, event)
+            case StateDiscarded():
+                repair.on_state_discarded(state)
             case _ as never:
                 refuse_foreign(never, "an event of quorum.core")
 
@@ -430,7 +437,7 @@ class Raft:
             self._post()  # send first, so that our disk write runs in parallel (thesis 10.2.1)
         if persist is not None:
             state.out.append(persist)
-        if state.commit > state.applying:
+        if state.commit > state.applying and not state.needs_state:
             self._apply()
 
     def _lead(self) -> None:
@@ -452,6 +459,8 @@ class Raft:
         replication.send_awaited_commits(state)
         if state.reads:
             reads.confirm(state)
+        if state.snapshot_requested:
+            snapshots.take_if_due(state)
 
     def _persist(self) -> Persist | None:
         """Return one write for all changes of this step."""

@@ -15,9 +15,10 @@ from math import inf
 from quorum.core import forwarding, lease, membership
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
-from quorum.core.extensions import clock, identity
+from quorum.core.extensions import clock, identity, repair
 from quorum.core.majority import reached
 from quorum.core.messages import (
+    NO_VERSION,
     AppendEntries,
     AppendReply,
     Entries,
@@ -142,6 +143,10 @@ def on_append_reply(
         identity.on_entries_lost(state, sender, peer)
         return
     peer.contact, peer.version, peer.release = state.now, reply.version, reply.release
+    if reply.version == NO_VERSION:
+        repair.on_state_needed(state, sender, peer)
+    else:
+        peer.state_needed_at = 0
     if reply.round > peer.acked:
         peer.acked = reply.round
     if reply.promise > peer.promise:  # a valid promise starts in the past, so cap it

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from quorum.core.effects import Restore, Snapshot, Trim
 from quorum.core.events import SnapshotArrived, SnapshotSent
-from quorum.core.extensions import readiness
+from quorum.core.extensions import readiness, repair
 from quorum.core.extensions.backlog import ENTRY_BYTES
 from quorum.core.messages import Index, InstallSnapshot, Members, NodeId, SnapshotMark
 from quorum.core.progress import Mode
@@ -26,7 +26,7 @@ CATCH_UP_TIMEOUTS = 60
 
 def take_if_due(state: State) -> None:
     """Order a snapshot when the log since the last one is large enough, or on request."""
-    if state.snapshotting or state.applying == 0:
+    if state.snapshotting or state.applying == 0 or state.needs_state:
         return
     is_due = _is_large(state) or _is_long(state)
     # On request the same state is saved again: its file may be damaged.
@@ -140,6 +140,8 @@ def on_snapshot_arrived(state: State, event: SnapshotArrived) -> None:
             state.commit = mark.index
         else:
             _install(state, mark)
+    if state.needs_state:
+        repair.adopt(state, mark)
     reply = state.reply(event.round, state.commit)
     state.acknowledge(event.sender, reply, durable=state.commit > state.gate.durable)
 
@@ -151,7 +153,7 @@ def _install(state: State, mark: SnapshotMark) -> None:
     state.commit = state.applying = mark.index
     state.run, state.unsaved = None, None
     state.unsnapshotted_bytes = 0
-    state.reset = mark
+    state.reset, state.needs_state = mark, False
     state.out.append(Restore(mark))
 
 

@@ -21,6 +21,7 @@ from quorum.core.extensions.thrift import Thrift
 from quorum.core.log import Log
 from quorum.core.messages import (
     ANONYMOUS,
+    NO_VERSION,
     AppendReply,
     ClusterId,
     Digest,
@@ -129,6 +130,8 @@ class Comparison:
     difference: Difference | None = None
     was_outvoted: bool = False
     """The leader says that our state differed from the majority's when it was last compared."""
+    is_required: bool = False
+    """True until this server has agreed with a majority since its start; it is not ready."""
     minority: frozenset[NodeId] = frozenset()
     """The servers, learners too, that differed from us and the majority when last compared."""
     outvoted_peers: dict[NodeId, ServerId] = field(factory=dict)
@@ -271,6 +274,8 @@ class State:
     sending: dict[NodeId, None] = field(factory=dict)
     """Peers to which a snapshot is being sent. A transfer can outlast the term that began it."""
     snapshot_requested: bool = False
+    needs_state: bool = False
+    """True while this server waits for the leader's snapshot (see `extensions.repair`)."""
     unsnapshotted_bytes: int = 0
     """Payload bytes that were applied since the last snapshot."""
 
@@ -305,7 +310,8 @@ class State:
         promise: float = float("-inf"),
     ) -> AppendReply:
         """Return an `AppendReply` with this server's term and version."""
-        version, release = self.machine_version, self.machine_release
+        version = NO_VERSION if self.needs_state else self.machine_version
+        release = self.machine_release
         return AppendReply(self.term, round, match, hint, hint_term, version, promise, release)
 
     def acknowledge(self, to: NodeId, reply: AppendReply, *, durable: bool) -> None:

@@ -38,6 +38,7 @@ import cbor2
 
 from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
+from quorum.machine.command_code import checksum_of_code
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
@@ -216,6 +217,18 @@ class Replicated(StateMachine, Generic[S]):
     def paths(self) -> list[Path]:
         """The paths of the object itself and of all its parts that have commands."""
         return sorted({(), *(found.path for found in self._commands.values())})
+
+    @property
+    def command_code(self) -> dict[str, int]:
+        """A checksum of each command and migration; see `quorum.machine.command_code`."""
+        code = {}
+        for name, found in self._commands.items():
+            kind = type(part_of(self.state, found.path))
+            code[name] = checksum_of_code([getattr(kind, found.attribute)], kind)
+        for version, path, method in self.migrations:
+            name = ".".join((*path, f"{method.__name__} (version {version})"))
+            code[name] = checksum_of_code([method], type(part_of(self.state, path)))
+        return code
 
     @property
     def uses_moments(self) -> bool:

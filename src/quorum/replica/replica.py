@@ -37,7 +37,7 @@ from quorum.pending.futures import differs
 from quorum.remote.service import accept_clients
 from quorum.replica.expiry import expire_while_leading
 from quorum.storage import Storage
-from quorum.trio.server import Server, call_meters, open_server, watch_turn
+from quorum.trio.server import Server, call_meters, has_state, open_server, watch_turn
 from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
@@ -165,15 +165,27 @@ class Replica(Generic[S]):
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Like `peek`, but outside the event loop if the object is `in_thread`."""
-        if not self._in_thread:
+        """Like `peek`, but outside the event loop if the object is `in_thread`.
+
+        It also waits while this server receives the state that `peek` lacks.
+        """
+        if not self._look_waits:
             return self._ask(question, args, kwargs)
         return await self.server.look(partial(self._ask, question, args, kwargs))
 
     def peek(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Call `question` on the local object, which may be stale, and return its result."""
+        """Call `question` on the local object, which may be stale, and return its result.
+
+        A restarted server shows at least what it had shown before. If it has to get that state
+        from the leader first, this raises `Unavailable`, whereas `look` and `watch` wait.
+        """
+        if not has_state(self.server):
+            raise Unavailable(
+                "this server waits for the leader's state: use `await replica.look(...)`, which "
+                "waits for it"
+            )
         if self._in_thread:
             raise TypeError("another thread changes this object: use `await replica.look(...)`")
         return self._ask(question, args, kwargs)
@@ -218,6 +230,10 @@ class Replica(Generic[S]):
     @property
     def _in_thread(self) -> bool:
         return self._session.machine.in_thread
+
+    @property
+    def _look_waits(self) -> bool:
+        return self._in_thread or not has_state(self.server)
 
     @property
     def _state(self) -> Any:

@@ -5,26 +5,20 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from logging import ERROR
 from pathlib import Path
-from typing import Final, TypeVar
-
-import trio
+from typing import TypeVar
 
 from quorum.config import Config
 from quorum.core.messages import NodeId
-from quorum.errors import ProposalError
 from quorum.log import log_event
 from quorum.net.tls import Tls
 from quorum.replica.replica import Replica, open_replica
 from quorum.settings import load_settings
-from quorum.trio.server import Server
+from quorum.trio.server import handing_over
 
 S = TypeVar("S")
-
-HAND_OVER_TIMEOUTS: Final = 2
-"""Election timeouts for which a leader that is about to stop tries to find a successor."""
 
 
 @asynccontextmanager
@@ -49,8 +43,8 @@ async def serve(
 
     The block begins at once, and calls wait for a leader. The cluster is founded only when all
     `members` have answered and none of them knows an earlier one, so servers that have lost their
-    directories wait for the others. From then on a majority is enough. At the end of the block a
-    leader passes its leadership on.
+    directories wait for the others. From then on a majority is enough. At the end of the block,
+    also if it is cancelled, a leader passes its leadership on, and the server saves its state.
 
     Args:
         state: a new object whose class marks its commands; see `open_replica`.
@@ -88,22 +82,14 @@ async def serve(
     try:
         async with open_replica(settings.name, state, timeout=timeout, **parts) as replica:
             try:
-                yield replica
+                async with handing_over(replica.server):
+                    yield replica
             except BaseException as error:
                 was_cancelled = not isinstance(error, Exception)
                 raise
-            with trio.move_on_after(HAND_OVER_TIMEOUTS * settings.raft.election_timeout):
-                await _hand_over(replica.server)
     except Exception as error:
         if was_cancelled and exit_on_failure:  # so this is not an error of the block itself
             text = "%(server)s has failed, and ends its process: %(error)s"
             log_event(ERROR, "exiting", text, server=settings.name, error=str(error))
             os.kill(os.getpid(), signal.SIGTERM)
         raise
-
-
-async def _hand_over(server: Server) -> None:
-    """Pass leadership on, so that clients need not wait for an election."""
-    if server.is_leader and len(server.statistics().members.voters) > 1:
-        with suppress(ProposalError):
-            await server.transfer_leadership()

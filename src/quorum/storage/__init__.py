@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random, SystemRandom
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
@@ -70,6 +70,26 @@ class IncomingSnapshot(Protocol):
 
     def discard(self) -> None:
         """Delete the snapshot if it was not saved. Further calls do nothing."""
+        ...
+
+
+@runtime_checkable
+class KeepsAppliedRecord(Protocol):
+    """An optional interface of a `Storage`; see `quorum.storage.applied_record`.
+
+    Without it, a server cannot check the replay of its log after a crash.
+    """
+
+    async def load_applied(self) -> bytes:
+        """Return the record, or no bytes if there is none."""
+        ...
+
+    async def save_applied(self, record: bytes) -> None:
+        """Replace the record durably. Raise `OSError`."""
+        ...
+
+    def note_applied(self, beginning: bytes) -> None:
+        """Overwrite the beginning of the saved record, without a sync. Raise `OSError`."""
         ...
 
 

@@ -3,6 +3,7 @@
     lock                     locked while a server uses the directory
     journal-0000000007       segments of the journal; see `quorum.storage.record_format`
     snapshot-<index>-<term>  see `quorum.storage.snapshot_file`
+    applied                  checks the replay after a crash; see `quorum.storage.applied_record`
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
     state/                   the files of a state machine on disk; see `quorum.OnDisk`
     *.new                    unfinished files; each gets its final name when it is complete
@@ -76,6 +77,8 @@ RESERVE_FILLS = 4
 
 STATE_FOLDER = "state"
 
+APPLIED_FILE = "applied"
+
 _TEMPORARY = ".new"
 
 
@@ -144,6 +147,7 @@ class JournalFiles:
         self.reserve = Reserve(disk, layout.directory)
         self._lock: Lock | None = None
         self._writer: SegmentWriter | None = None
+        self._applied: File | None = None
         self._segments: list[SegmentSummary] = []
         self._serial = count()  # numbers the temporary files
 
@@ -176,10 +180,10 @@ class JournalFiles:
 
     def close(self) -> None:
         """Close all files and unlock the directory."""
-        for held in (self._writer, self._lock):
+        for held in (self._writer, self._applied, self._lock):
             if held is not None:
                 held.close()
-        self._writer = self._lock = None
+        self._writer = self._applied = self._lock = None
 
     def persist(self, batch: Sequence[Persist]) -> float:
         """Make a batch durable; return the seconds that its write and sync took."""
@@ -282,6 +286,29 @@ class JournalFiles:
         if recovered.mark.index > 0:
             self.open_snapshot(recovered.mark).close()
         return recovered
+
+    # The record of the applied entries.
+
+    def load_applied(self) -> bytes:
+        """Return the record, or no bytes if there is none."""
+        directory = self._layout.directory
+        exists = APPLIED_FILE in self._disk.names(directory)
+        return self._disk.read(directory / APPLIED_FILE) if exists else b""
+
+    def save_applied(self, record: bytes) -> None:
+        """Write the record durably, and keep it open. It is overwritten, which needs no space."""
+        disk, layout = self._disk, self._layout
+        is_new = APPLIED_FILE not in disk.names(layout.directory)
+        self._applied = (disk.create if is_new else disk.reopen)(layout.directory / APPLIED_FILE)
+        self._applied.write_at(record, 0)
+        if layout.sync:
+            self._applied.sync()
+            disk.sync_directory(layout.directory)
+
+    def note_applied(self, beginning: bytes) -> None:
+        """Overwrite the beginning of the record, without a sync."""
+        if self._applied is not None:
+            self._applied.write_at(beginning, 0)
 
     # Opening a directory.
 

@@ -263,6 +263,18 @@ class JournalStorage:
         file = await self._call_aside(partial(self._files.open_snapshot, mark))
         return JournalSnapshot(file, self._call_aside)
 
+    async def load_applied(self) -> bytes:
+        """See `KeepsAppliedRecord.load_applied`."""
+        return await self._call(self._files.load_applied)
+
+    async def save_applied(self, record: bytes) -> None:
+        """See `KeepsAppliedRecord.save_applied`."""
+        await self._call_aside(partial(self._files.save_applied, record))
+
+    def note_applied(self, beginning: bytes) -> None:
+        """See `KeepsAppliedRecord.note_applied`. It only copies to the system's page cache."""
+        self._files.note_applied(beginning)
+
     async def close(self) -> None:
         """See `Storage.close`."""
         self._closed = self._closed or "the journal is closed"

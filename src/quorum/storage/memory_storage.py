@@ -78,6 +78,7 @@ class MemoryStorage:
         """
         self._replay = Replay(Outline(mark=first_mark(members), server_id=new_server_id(random)))
         self._snapshots: dict[tuple[Index, Term], bytes] = {}
+        self._applied = bytearray()
 
     async def load(self) -> Recovered:
         """See `Storage.load`."""
@@ -115,6 +116,18 @@ class MemoryStorage:
             self._check_saved(order.mark)
         self._replay.trim(order)
         self._delete_replaced()
+
+    async def load_applied(self) -> bytes:
+        """See `KeepsAppliedRecord.load_applied`."""
+        return bytes(self._applied)
+
+    async def save_applied(self, record: bytes) -> None:
+        """See `KeepsAppliedRecord.save_applied`."""
+        self._applied = bytearray(record)
+
+    def note_applied(self, beginning: bytes) -> None:
+        """See `KeepsAppliedRecord.note_applied`."""
+        self._applied[: len(beginning)] = beginning
 
     async def close(self) -> None:
         """See `Storage.close`; `load` opens it again."""

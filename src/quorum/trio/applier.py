@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -41,6 +41,7 @@ from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.futures import PendingTasks, Waiter
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import CHECKPOINT, SHORT_SECONDS, MachineHost
+from quorum.trio.recorder import Recorder
 from quorum.trio.snapshot_taker import SnapshotTaker
 
 Order: TypeAlias = Apply | Restore | Snapshot
@@ -57,9 +58,6 @@ of its own. Large entries often contain many commands, so their bytes count, too
 GATHER_SECONDS = 0.05
 """While nobody here waits for a machine in a thread, a slice of entries is collected for at most so
 long. A follower then needs fewer calls to the thread, and fewer transactions."""
-
-DURABLE_POLL_SECONDS = 0.01
-"""How often a machine on disk looks whether the log has adopted the snapshot that it is to get."""
 
 
 class _Started(NamedTuple):
@@ -81,14 +79,20 @@ class Applier:
         snapshots: SnapshotTaker,
         *,
         digests: DigestTaker | None = None,
-        durable_index: Callable[[], Index] | None = None,
+        recorder: Recorder | None = None,
+        wait_durable: Callable[[SnapshotMark], Awaitable[None]] | None = None,
     ) -> None:
         self.index: Index = 0
         """The machine has applied all entries up to this one."""
+        self.has_state = True
+        """False from `discard_state` until the leader's snapshot is restored."""
+        self.is_settled = True
+        """False while the machine is being changed, so that its state is not that at `index`."""
+        self._recorder = recorder
         self._host, self._machine = host, host.machine
         self._is_threaded = host.thread is not None
         self._gathering: trio.CancelScope | None = None
-        self._durable_index = durable_index
+        self._wait_durable = wait_durable
         self.version = 1
         """The version at `index`."""
         self._storage = storage
@@ -117,6 +121,7 @@ class Applier:
         ):
             self._enqueue(order)
             return ()
+        self.is_settled = False
         if self._host.thread is None:
             results = self._results(order.entries)
         else:
@@ -166,6 +171,23 @@ class Applier:
             await self._restore(found.mark)
         await self._apply_slices(found.entries.slice(self.index + 1, found.entries.last + 1))
 
+    async def restore(self, mark: SnapshotMark) -> None:
+        """Before the server starts: restore the storage's current snapshot, if it has one."""
+        if mark.index:
+            await self._restore(mark)
+
+    async def replay_run(self, entries: Entries) -> None:
+        """Before the server starts: apply entries that it had applied before."""
+        for run in _slices(entries):
+            await self._apply(run)
+            await trio.lowlevel.checkpoint()
+
+    def discard_state(self) -> None:
+        """Show nobody the present state, because it may be wrong. A `Restore` must follow."""
+        self.has_state, self.index = False, 0
+        if self._digests is not None:
+            self._digests.restored(SnapshotMark())
+
     async def wait(self, index: Index) -> None:
         """Wait until the machine has applied the entry at `index`."""
         if self.index >= index:
@@ -205,8 +227,10 @@ class Applier:
                             self._report(entries, await job.result())
                             self._inbox.put(EntriesApplied(self.index))
                         case Restore(mark):
-                            await self._restore(mark)
+                            await self._install(mark)
                         case Snapshot(mark):
+                            if self._recorder is not None:
+                                self._recorder.snapshot_begun()
                             await self._snapshots.take(mark, nursery)
                         case DigestTaker() as digests:
                             await digests.take()
@@ -231,13 +255,10 @@ class Applier:
             self._has_effects.set()
 
     async def _apply_slices(self, entries: Entries) -> None:
-        first, start = entries.first, 0
-        while start < len(entries):
-            stop = _slice_end(entries, start)
-            await self._apply_with_digests(entries.slice(first + start, first + stop))
+        for run in _slices(entries):
+            await self._apply_with_digests(run)
             self._inbox.put(EntriesApplied(self.index))
             await trio.lowlevel.checkpoint()
-            start = stop
 
     async def _apply_with_digests(self, entries: Entries) -> None:
         while entries and self._digests and (index := self._digests.due_after(entries)):
@@ -248,6 +269,7 @@ class Applier:
             await self._apply(entries)
 
     async def _apply(self, entries: Entries) -> None:
+        self.is_settled = False
         apply = partial(self._apply_in_place, entries)
         self._report(entries, await self._host.call(apply, is_awaited=self._is_awaited))
 
@@ -259,11 +281,13 @@ class Applier:
 
     def _report(self, entries: Entries, results: Sequence[Any]) -> None:
         """Tell everybody who waits that the machine has applied these entries."""
-        self.index = entries.last
+        self.index, self.is_settled = entries.last, True
         self._snapshots.schedule.applied(len(results), self._seconds)
         self._seconds = 0.0
         if self._digests is not None:
             self._digests.applied(entries, results)
+        if self._recorder is not None:
+            self._recorder.applied(entries)
         if self._host.observer is not None:
             self._host.observer.applied(self._machine, entries, results)
         self._pending.applied(entries, results)
@@ -353,10 +377,16 @@ class Applier:
             await self._host.call(partial(resume_version, self._machine, mark.version, mark.index))
             self.version = mark.version
 
+    async def _install(self, mark: SnapshotMark) -> None:
+        """Perform a `Restore`. What is stored beside the log must never be ahead of the log."""
+        if self._wait_durable and (self._host.directory is not None or not self.has_state):
+            await self._wait_durable(mark)
+        await self._restore(mark)
+        if self._recorder is not None and not self._recorder.is_recording and self.has_state:
+            await self._recorder.begin()
+
     async def _restore(self, mark: SnapshotMark) -> None:
-        is_on_disk = self._host.directory is not None
-        while is_on_disk and self._durable_index and self._durable_index() < mark.index:  # noqa: ASYNC110 - no event
-            await trio.sleep(DURABLE_POLL_SECONDS)
+        is_on_disk, self.is_settled = self._host.directory is not None, False
         await self._resume_version(mark)
         try:
             snapshot = await self._storage.open_snapshot(mark)
@@ -384,9 +414,11 @@ class Applier:
         self._pending.skipped(mark.index, mark.term)
         if not mark.members.joint:
             self._pending.configured(mark.index)
-        self.index = mark.index
+        self.index, self.has_state, self.is_settled = mark.index, True, True
         if self._digests is not None:
             self._digests.restored(mark)
+        if self._recorder is not None:
+            self._recorder.restored(mark)
         if self._host.observer is not None:
             self._host.observer.restored(self._machine, mark.index)
         self._inbox.put(EntriesApplied(mark.index))
@@ -411,7 +443,7 @@ class Applier:
     def _skip_to_next_restore(self) -> bool:
         """Drop the effects between the current `Restore` and the next one, if there is one."""
         orders = self._effects
-        if sum(isinstance(order, Restore) for order in orders) == 1:
+        if sum(isinstance(order, Restore) for order in orders) <= 1:
             return False
         while not isinstance(skipped := orders[1], Restore):
             del orders[1]
@@ -422,6 +454,14 @@ class Applier:
     def _wake_watchers(self) -> None:
         while self._watchers and self._watchers[0][0] <= self.index:
             self._watchers.pop(0)[2].settle(self.index)
+
+
+def _slices(entries: Entries) -> Iterator[Entries]:
+    start = 0
+    while start < len(entries):
+        stop = _slice_end(entries, start)
+        yield entries.slice(entries.first + start, entries.first + stop)
+        start = stop
 
 
 def _slice_end(entries: Entries, start: int) -> int:

@@ -60,7 +60,7 @@ class DigestTaker:
         inbox: Inbox,
         *,
         every: int,
-        has_peers: Callable[[], bool],
+        is_needed: Callable[[], bool],
     ) -> None:
         """With `every` above 0, also take a digest at each multiple of it, in the event loop."""
         self._machine, self._host = host.machine, host
@@ -68,7 +68,9 @@ class DigestTaker:
         self._offloader = offloader
         self._inbox = inbox
         self._every = every
-        self._has_peers = has_peers
+        self._is_needed = is_needed
+        self.on_digest: Callable[[Digest], None] | None = None
+        """Is told of each digest that was computed."""
         self._nursery: trio.Nursery | None = None
         self._index: Index = 0
         self._stamp = 0
@@ -107,6 +109,24 @@ class DigestTaker:
         self._stamp, self._results, self._due = mark.stamp, 0, inf
         self._changed = True
 
+    def position(self) -> Digest:
+        """Return the last applied index and the sum of the results, without a hash of the state."""
+        return Digest(self._index, b"", self._start, self._results % (1 << 64))
+
+    def encoding(self) -> int:
+        """Return the `Digest.format` of a digest that is taken now."""
+        return crc32(self._machine.digest_format)
+
+    async def state_now(self) -> bytes:
+        """Return the hash of the state before the server has started; empty after an error."""
+        try:
+            if self._machine.is_large():
+                return await trio.to_thread.run_sync(lambda: hash_of(self._read()))
+            return hash_of(await self._host.call(self._read))
+        except Exception as error:  # noqa: BLE001 - the machine may raise anything
+            self._fail(error)
+            return b""
+
     def due_after(self, entries: Entries) -> Index | None:
         """Return the first of these entries after which a digest is due, if there is one."""
         if entries.stamps[-1] < self._due and not self._every:
@@ -126,7 +146,7 @@ class DigestTaker:
             index = self._index
             await trio.sleep(TICK_SECONDS)
             rested = trio.current_time() - self._ended
-            if rested < REST_COSTS * self._cost or not self._index or not self._has_peers():
+            if rested < REST_COSTS * self._cost or not self._index or not self._is_needed():
                 continue
             period = 1000 << ceil(log2(max(1.0, PERIOD_COSTS * self._cost)))
             self._due = (self._stamp // period + 1) * period
@@ -158,21 +178,22 @@ class DigestTaker:
         self._newest, self._changed, self._ended = None, False, inf
         began, cpu_began = perf_counter(), thread_time()
         try:
-            encoding = crc32(self._machine.digest_format)
-            digest = Digest(self._index, b"", self._start, self._results % (1 << 64), encoding)
+            digest = evolve(self.position(), format=self.encoding())
             if self._host.thread is not None:
                 data = await self._host.call(self._read)
                 chunks = _cancellable((data,) if isinstance(data, bytes) else data)
-                nursery.start_soon(self._finish, digest, partial(_hash, chunks), began)
+                nursery.start_soon(self._finish, digest, partial(hash_of, chunks), began)
             elif not self._every and self._machine.is_large():
-                hashed = await self._offloader.run(lambda: _hash(self._read()))
+                hashed = await self._offloader.run(lambda: hash_of(self._read()))
                 nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
             elif isinstance(data := self._read(), bytes):
-                self._report(digest, _hash(data))
+                self._report(digest, hash_of(data))
                 cost = thread_time() - cpu_began  # one slow digest may be a garbage collection
                 self._cost, self._inline_cost = min(cost, self._inline_cost), cost
             else:
-                nursery.start_soon(self._finish, digest, partial(_hash, _cancellable(data)), began)
+                nursery.start_soon(
+                    self._finish, digest, partial(hash_of, _cancellable(data)), began
+                )
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             self._fail(error)
             self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
@@ -193,6 +214,8 @@ class DigestTaker:
         self._ended, self._last_error = trio.current_time(), ""
         self._newest = evolve(digest, state=state)
         self._inbox.put(Digested(self._newest, describe_environment()))
+        if self.on_digest is not None:
+            self.on_digest(self._newest)
 
     def _fail(self, error: Exception) -> None:
         self._ended = trio.current_time()
@@ -207,7 +230,7 @@ class DigestTaker:
             )
 
 
-def _hash(data: SnapshotData) -> bytes:
+def hash_of(data: SnapshotData) -> bytes:
     """Return the hash of the bytes, whatever their chunks."""
     hashed = blake2b(digest_size=DIGEST_BYTES)
     for chunk in (data,) if isinstance(data, bytes) else data:

@@ -7,7 +7,7 @@ receives its event in another step of the same turn.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from logging import ERROR, INFO, WARNING
 from typing import assert_never
@@ -47,6 +47,7 @@ from quorum.core.messages import (
     Members,
     NodeId,
     SnapshotMark,
+    Term,
 )
 from quorum.core.raft import Raft
 from quorum.core.snapshots import turn_of
@@ -64,10 +65,14 @@ from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
+from quorum.trio.recorder import Recorder
 from quorum.trio.snapshot_sender import SnapshotSender
 from quorum.trio.snapshot_taker import SnapshotTaker
 from quorum.trio.storage_writer import StorageWriter
 from quorumkit.errors import first_error
+
+DURABLE_POLL_SECONDS = 0.01
+"""How often the applier looks whether the log has adopted the snapshot that it is to restore."""
 
 
 class Loop:
@@ -82,7 +87,9 @@ class Loop:
         links: Link,
         config: Config,
         check: int = 0,
+        code: Mapping[str, int] | None = None,
     ) -> None:
+        """With the `code` of the machine's commands, the loop records what it applies."""
         statistics = core.statistics()
         self.id: NodeId = statistics.id
         self.core = core
@@ -94,15 +101,16 @@ class Loop:
         self.pending = PendingTasks(config)
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
-        offloader, digests = Offloader(fork=config.fork), None
+        offloader = Offloader(fork=config.fork)
+        self.digests: DigestTaker | None = None
+        self.recorder: Recorder | None = None
         if host.machine.has_digest and host.observer is None:
-            digests = DigestTaker(
-                host,
-                offloader,
-                self.inbox,
-                every=check,
-                has_peers=lambda: len(core.statistics().members.everyone) > 1,
+            self.digests = digests = DigestTaker(
+                host, offloader, self.inbox, every=check, is_needed=self._needs_digests
             )
+            if code is not None:
+                self.recorder = Recorder(host.machine, code, storage, digests, statistics.server_id)
+                digests.on_digest = self.recorder.digested
         self.snapshots = SnapshotTaker(
             host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
         )
@@ -112,8 +120,9 @@ class Loop:
             self.pending,
             self.inbox,
             self.snapshots,
-            digests=digests,
-            durable_index=lambda: core.statistics().durable,
+            digests=self.digests,
+            recorder=self.recorder,
+            wait_durable=self._wait_durable,
         )
         self.announced = Announce(Role.FOLLOWER, statistics.term, None)
         """The latest announcement of role, term and leader."""
@@ -121,7 +130,11 @@ class Loop:
         """An event that is set, and then replaced, at each new announcement."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
+        self.led_term: Term = 0
+        """The last term in which this server has led since it started."""
         self.is_closed = False
+        self._scopes: list[trio.CancelScope] = []
+        self._is_shielded = False
         self._idle = False
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._now = trio.lowlevel.current_clock().current_time
@@ -150,12 +163,19 @@ class Loop:
         self._learn(self.core.statistics().members)
         await nursery.start(self._run_links)
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
-            nursery.start_soon(self._supervise, part)
-        nursery.start_soon(self._supervise, self._search)
+            nursery.start_soon(self.supervise, part)
+        nursery.start_soon(self.supervise, self._search)
+
+    def shield(self, *, is_on: bool) -> None:
+        """Let all parts go on when the server's block is cancelled, or end that."""
+        self._is_shielded = is_on
+        for scope in self._scopes:
+            scope.shield = is_on
 
     def close(self, error: MakeError) -> None:
         """Stop the loop, and fail all pending and future requests."""
         self.is_closed, self._idle = True, False
+        self.shield(is_on=False)
         self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
         self.lease_reads.close()
         self.pending.close(error)
@@ -164,7 +184,7 @@ class Loop:
         self.announcement.set()
 
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
-        await self._supervise(lambda: self._links.run(self, task_status=task_status))
+        await self.supervise(lambda: self._links.run(self, task_status=task_status))
 
     async def _search(self) -> None:
         """Look for an existing cluster, if this server could bootstrap one."""
@@ -173,10 +193,12 @@ class Loop:
         if isinstance(self._links, FindsCluster) and founders and statistics.last_index == 0:
             self.inbox.put(SearchEnded(*await self._links.find_cluster(founders) or ()))
 
-    async def _supervise(self, part: Callable[[], Awaitable[None]]) -> None:
+    async def supervise(self, part: Callable[[], Awaitable[None]]) -> None:
         """Run a part; when it fails, the server stops."""
         try:
-            await part()
+            with trio.CancelScope(shield=self._is_shielded) as scope:
+                self._scopes.append(scope)
+                await part()
         except* Exception as errors:  # noqa: BLE001 - raised again by open_server
             self._fail(errors)  # the group may also have had a cancellation
 
@@ -199,6 +221,16 @@ class Loop:
             await inbox.wait()
             if pending.deadline <= self._now():
                 pending.expire(self._now())
+
+    def _needs_digests(self) -> bool:
+        if self.recorder is not None and self.recorder.needs_digest:
+            return True
+        return len(self.core.statistics().members.everyone) > 1
+
+    async def _wait_durable(self, mark: SnapshotMark) -> None:
+        """Wait until a restart would begin from this snapshot of the leader."""
+        while self.core.statistics().durable < mark.index or self._writer.is_trimming:  # noqa: ASYNC110 - no event
+            await trio.sleep(DURABLE_POLL_SECONDS)
 
     def _snapshot_turn(self) -> int:
         return turn_of(self.id, self.core.statistics().members)
@@ -307,6 +339,8 @@ class Loop:
             self.pending.disk_stalled()
         if new.role is not Role.LEADER:
             self._sender.cancel()
+        else:
+            self.led_term = new.term
         if new.leader not in (None, self._last_leader):
             self._last_leader = new.leader
             self.counters.leader_changes += 1

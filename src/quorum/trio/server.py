@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from functools import partial
 from logging import WARNING
 from math import inf
 from pathlib import Path
@@ -19,10 +20,20 @@ import trio
 
 from quorum.config import Config
 from quorum.core.effects import Announce, Role
-from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, SnapshotMark, Term, check_name
+from quorum.core.messages import (
+    NO_VERSION,
+    VERSION_MAX,
+    Index,
+    Members,
+    NodeId,
+    SnapshotMark,
+    Term,
+    check_name,
+)
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ConfigError, DiskStalled, QuorumError
 from quorum.log import log_event
+from quorum.machine.command_code import command_code_of
 from quorum.machine.state_machine import (
     StateMachine,
     check_usable,
@@ -35,17 +46,23 @@ from quorum.pending.futures import stopped
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
+from quorum.trio.clean_stop import save_state
 from quorum.trio.counters import CallMeter, Counters
 from quorum.trio.futures import Waiter
 from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
+from quorum.trio.recorder import load_record
 from quorum.trio.recovery import finish_recovery
+from quorum.trio.replay_check import applied_index_of, replay, stop_without_leader, without_tail
 from quorum.trio.upgrade import upgrade
 from quorumkit.addresses import WILDCARDS, parse_address
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
 T = TypeVar("T")
+
+HAND_OVER_TIMEOUTS = 2
+"""Election timeouts for which a leader that is about to stop tries to find a successor."""
 
 NO_LEADER_SECONDS_MIN = 5.0
 """Time without a leader after which the log has a warning; at least ten election timeouts."""
@@ -126,6 +143,8 @@ class Server:
         So it sees the state machine at one moment. If the machine is `in_thread`, it runs outside
         the event loop, and may be slow. After `read_barrier` the read is linearizable.
         """
+        if not self._loop.applier.has_state:
+            await self.wait_applied(1)
         if self._loop.host.thread is None:
             return function()
         self._pending.raise_if_closed()
@@ -304,8 +323,13 @@ class Server:
     def _best_successor(self) -> NodeId:
         statistics = self.statistics()
         match, voters = dict(statistics.match), statistics.members.voters
-        heirs = [(match[name], at, name) for name, at in statistics.contacts if name in voters]
-        return max(heirs)[2] if heirs else self.id
+        versions = dict(statistics.versions)
+        heirs = [
+            (versions[name] != NO_VERSION, name not in statistics.outvoted, match[name], at, name)
+            for name, at in statistics.contacts
+            if name in voters
+        ]
+        return max(heirs)[-1] if heirs else self.id
 
     # State and notifications.
 
@@ -438,6 +462,34 @@ def watch_turn(server: Server) -> AbstractAsyncContextManager[None]:
     return server._loop.host.watch_turn()  # noqa: SLF001 - not a part of the public interface
 
 
+def has_state(server: Server) -> bool:
+    """Return False while a restarted server waits for the leader's state, and must show none."""
+    return server._loop.applier.has_state  # noqa: SLF001 - not a part of the public interface
+
+
+def simulate_crash(server: Server) -> None:
+    """For tests: let the end of the server's block save nothing, as if its process were killed."""
+    if recorder := server._loop.recorder:  # noqa: SLF001 - not a part of the public interface
+        recorder.is_recording = False
+
+
+@asynccontextmanager
+async def handing_over(server: Server) -> AsyncIterator[None]:
+    """Pass leadership on at the end of the block, so that clients need not wait for an election.
+
+    That also happens if the block raises or is cancelled.
+    """
+    loop = server._loop  # noqa: SLF001 - not a part of the public interface
+    loop.shield(is_on=not loop.is_closed)
+    try:
+        yield
+    finally:
+        if server.is_leader and len(server.statistics().members.voters) > 1:
+            seconds = HAND_OVER_TIMEOUTS * loop.config.election_timeout
+            with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
+                await server.transfer_leadership()
+
+
 async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSnapshot]:
     """Take and open a snapshot with all commands that were complete before this call."""
     await server.read_barrier()
@@ -505,6 +557,44 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
         )
 
 
+async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
+    id: NodeId,
+    host: MachineHost,
+    storage: Storage,
+    links: Link,
+    config: Config,
+    random: Random,
+    check: int,
+) -> tuple[Loop, str]:
+    """Load the storage, and make the loop. Also return why its replay is distrusted, if it is."""
+    machine, found = host.machine, await storage.load()
+    await host.open(storage)
+    recovered = await finish_recovery(id, host, storage, found)
+    kept, config = host.mark_in(recovered), host.adapt(config)
+    check_version(machine, recovered.mark.version, recovered.mark.index)
+    code = command_code_of(machine) if host.observer is None else None
+    record, applied = None, kept.index if kept else 0
+    if code is not None:
+        recovered, record = without_tail(recovered), await load_record(storage, found.server_id)
+        applied = applied_index_of(record, recovered)
+    core = Raft(
+        id,
+        recovered,
+        config,
+        now=trio.current_time(),
+        random=random,
+        machine_version=machine.version,
+        machine_release=machine.release,
+        searching=isinstance(links, FindsCluster),
+        applied=applied,
+        must_agree=code is not None and any(code.values()),
+    )
+    loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
+    if kept is not None:
+        await loop.applier.resume(kept)
+    return loop, "" if code is None else await replay(loop, recovered, record)
+
+
 @asynccontextmanager
 async def open_server(
     id: NodeId,
@@ -539,26 +629,8 @@ async def open_server(
         check_usable(machine)
         host = MachineHost(machine)
         await host.call(lambda: resume_version(machine, 1, 0))
-        found = await storage.load()
-        await host.open(storage)
-        recovered = await finish_recovery(id, host, storage, found)
-        kept, config = host.mark_in(recovered), host.adapt(config)
-        check_version(machine, recovered.mark.version, recovered.mark.index)
-        core = Raft(
-            id,
-            recovered,
-            config,
-            now=trio.current_time(),
-            random=random or Random(),
-            machine_version=machine.version,
-            machine_release=machine.release,
-            searching=isinstance(links, FindsCluster),
-            applied=kept.index if kept else 0,
-        )
-        loop = Loop(core, host, storage=storage, links=links, config=config, check=check)
-        loop.pending.timeout = timeout
-        if kept is not None:
-            await loop.applier.resume(kept)
+        loop, distrust = await _prepare(id, host, storage, links, config, random or Random(), check)
+        loop.pending.timeout, stored = timeout, loop.core.snapshot_mark
         async with trio.open_nursery() as nursery:
             try:
                 with trio.CancelScope() as block:
@@ -566,6 +638,10 @@ async def open_server(
                     seconds = max(NO_LEADER_SECONDS_MIN, 10 * config.election_timeout)
                     server = Server(loop)
                     nursery.start_soon(_warn_without_leader, server, seconds)
+                    if distrust:
+                        nursery.start_soon(
+                            loop.supervise, partial(stop_without_leader, loop, distrust)
+                        )
                     yield server
             except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
                 problem = error
@@ -575,6 +651,8 @@ async def open_server(
     finally:
         with trio.CancelScope(shield=True):
             try:
+                if loop is not None:
+                    await save_state(loop, stored)
                 if host is not None:
                     await host.close()
             finally:

@@ -57,6 +57,11 @@ class StorageWriter:
             self._trimmed = trio.Event()
         self._trim_ordered.set()
 
+    @property
+    def is_trimming(self) -> bool:
+        """True while a trim is ordered or under way."""
+        return not self._trimmed.is_set()
+
     async def run(self) -> None:
         """Perform writes until cancelled, or until the storage fails."""
         async with trio.open_nursery() as nursery:

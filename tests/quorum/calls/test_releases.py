@@ -272,7 +272,7 @@ async def test_a_new_field_that_changes_too_early_is_not_saved(nursery, autojump
     cluster = Cluster(nursery)
     await (await cluster.start(Old, *NAMES)).do(Old.add, Job("first"))
     ann = await cluster.start(Careless, "ann")
-    await ann.server.wait_applied(cluster.replicas["bob"].server.applied_index)
+    await ann.do(Careless.add, Job("second"))
     with pytest.raises(SnapshotFailed, match="the older release could not read `calls` = 1"):
         await ann.server.take_snapshot()
 

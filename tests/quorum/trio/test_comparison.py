@@ -31,6 +31,7 @@ from quorum.machine.environment import describe_environment
 from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.remote.protocol import pack_error
 from quorum.testing import Cluster
+from quorum.trio.server import simulate_crash
 
 TURNS = count()
 
@@ -311,6 +312,7 @@ async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, 
         await write(cluster, leader, 3)
         await cluster.servers[victim].take_snapshot()
         for call in (lambda it: it.read(lambda ledger: ledger.total), lambda it: it.do(Ledger.add)):
+            simulate_crash(cluster.servers[victim])
             await cluster.stop(victim)
             await trio.sleep(pause)
             await cluster.start(victim)
@@ -326,6 +328,7 @@ async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(autojump_cl
         await write(cluster, leader, 3)
         if not is_repaired:
             await cluster.servers[victim].take_snapshot()
+            simulate_crash(cluster.servers[victim])  # a clean stop would repair it
         await cluster.stop(victim)
         await cluster.start(victim)
         seen = []
@@ -335,11 +338,14 @@ async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(autojump_cl
         assert is_repaired == any(seen) == seen[-1]
 
 
-async def test_a_restart_that_repairs_a_server_lets_it_answer(autojump_clock):
-    """It has no snapshot, and computes its state from the log."""
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_a_restart_that_repairs_a_server_lets_it_answer(autojump_clock, has_snapshot):
+    """It takes the leader's state, even if its own snapshot has the difference."""
     async with running() as (cluster, leader, (victim, _)):
         cluster.machines[victim].total += 1000
         await write(cluster, leader, 3)
+        if has_snapshot:
+            await cluster.servers[victim].take_snapshot()
         await cluster.stop(victim)
         await cluster.start(victim)
         assert 30 == await cluster.replicas[victim].read(lambda ledger: ledger.total)
@@ -519,6 +525,7 @@ async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_cloc
     calls = count()
     monkeypatch.setattr(Replicated, "state_digest", lambda _: bytes(0 * next(calls)))
     monkeypatch.setattr("quorum.trio.digest_taker.REPEAT_SECONDS_MIN", 1000)
+    monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
     async with running(stamp_interval=2.0) as (cluster, leader, _):
         await trio.sleep(20)
         assert 3 == next(calls)

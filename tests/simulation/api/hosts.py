@@ -86,7 +86,7 @@ class Host:
         self.failures: list[str] = []
         """The errors with which the server has stopped because of a fault."""
         self._disk_fault: tuple[int, OSError] | None = None
-        self._may_fail = self._has_lost_power = False
+        self._may_fail = self._has_lost_power = self._is_killed = False
         self._network, self._config, self._nursery = network, config, nursery
         self._supervisor, self._process = trio.CancelScope(), trio.CancelScope()
         self._stopped = trio.Event()
@@ -143,6 +143,7 @@ class Host:
         self.replica = None
         self._network.listeners.pop(self.name, None)
         self._network.disconnect(self.name, silently=power_cut)
+        self._is_killed = True
         self._process.cancel()
 
     def fail_disk(self, *, power_cut: bool) -> None:
@@ -163,6 +164,8 @@ class Host:
             raise error
         if self._has_lost_power:
             raise PowerCut
+        if self._is_killed:  # a cancelled server would save its state, which a killed one cannot
+            raise OSError(errno.EIO, "the process was killed")
 
     def _allocate(self) -> None:
         if self.is_short_of_memory:
@@ -191,6 +194,7 @@ class Host:
             self.failures.append(type(error).__name__)
         finally:
             self.crash()
+            self._is_killed = False
             self.disk.kill()
             if self._has_lost_power:
                 self.disk = self.random.choice(list(islice(self.disk.survivors(), 6)))

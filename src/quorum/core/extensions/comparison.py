@@ -14,6 +14,9 @@ Each server judges itself, at each index for which others have a digest too:
 - The states differ, and none has a majority: it says so and goes on, because nothing shows which
   one is right. So a difference never stops a majority.
 
+A server that has started with other code may differ from its first entry on. So it is not ready
+before it has agreed with a majority once, and a rollout stops at the first server that differs.
+
 A restart makes an outvoted server forget the finding, but may not repair it. So the others remember
 it. Until the next comparison the leader refuses that server's reads and commands, and reminds it of
 the finding, so that it is not ready.
@@ -90,6 +93,8 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
     else:
         return
     _compare_environments(state)
+    if comparison.is_required and _is_incomparable(state):
+        comparison.is_required = False
     for index, digests in _digests_by_index(state):
         _compare_states(state, index, digests)
         for name, digest in digests.items():
@@ -103,6 +108,17 @@ def is_outvoted(state: State, name: NodeId) -> bool:
         return False
     row, (ours, _) = comparison.others.get(name), next(reversed(comparison.own.values()))
     return row is None or not row.digests or row.digests[-1].format == ours.format
+
+
+def _is_incomparable(state: State) -> bool:
+    """Return whether too many voters encode their states in another way than we do."""
+    comparison = state.comparison
+    if not comparison.own:
+        return False
+    ours, _ = next(reversed(comparison.own.values()))
+    rows = comparison.others.items()
+    votes = {name: row.digests[-1].format == ours.format for name, row in rows if row.digests}
+    return majority.lost(state.log.members, votes)
 
 
 def _own_row(state: State) -> ServerDigests:
@@ -154,6 +170,8 @@ def _agree(state: State, index: Index, others: tuple[NodeId, ...]) -> None:
     """A majority has our state at this index; these other servers do not."""
     comparison = state.comparison
     comparison.agreed = index
+    if 0 < state.catch_up_goal <= index:  # so the commands that we had missed are included
+        comparison.is_required = False
     if comparison.difference is not None and index >= comparison.difference.last:
         comparison.difference, state.outvoted = None, False
         text = f"has the state of the majority again, at entry {index}"

@@ -6,7 +6,7 @@ No rule of Raft depends on it.
 from __future__ import annotations
 
 from quorum.core.majority import lost
-from quorum.core.messages import NodeId, ServerId, VoteReply
+from quorum.core.messages import Kind, NodeId, ServerId, VoteReply
 from quorum.core.state import State
 
 SILENT_TIMEOUTS = 3
@@ -24,6 +24,16 @@ def note_catching_up(state: State) -> None:
     if state.catch_up_goal == 0 and state.log.term_at(state.commit) == state.term:
         state.catch_up_goal = max(state.commit, state.leader_commit)
     state.caught_up = 0 < state.catch_up_goal <= state.applied
+    if state.caught_up and state.comparison.is_required:
+        state.comparison.is_required = _may_differ(state)
+
+
+def _may_differ(state: State) -> bool:
+    """Return False for the only voter, and for a server of a cluster that has no commands yet."""
+    log = state.log
+    if log.members.voters == (state.id,):
+        return False
+    return log.mark.index > 0 or Kind.COMMAND in log.slice(1, state.catch_up_goal + 1).kinds
 
 
 def note_pace(state: State) -> None:

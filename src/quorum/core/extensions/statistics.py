@@ -73,6 +73,10 @@ class Statistics:
     """The other voters whose states were last seen to differ from that of the majority."""
     awaits_comparison: bool = False
     """This server differed from the majority before its restart, and was not compared since."""
+    awaits_agreement: bool = False
+    """This server has not been seen to have the state of a majority since it started."""
+    needs_state: bool = False
+    """The replay of its log could not be trusted, so it waits for the leader's snapshot."""
     oldest_voter: NodeId | None = None
     """When leading: the voter with the oldest release, if that is older than ours."""
     keeps_up: bool = False
@@ -126,6 +130,8 @@ def statistics_of(state: State) -> Statistics:
         compared=state.comparison.agreed,
         difference=state.comparison.difference,
         awaits_comparison=state.comparison.was_outvoted and not state.comparison.decided,
+        awaits_agreement=state.comparison.is_required,
+        needs_state=state.needs_state,
         outvoted=tuple(
             name
             for name, disk in log.members.server_ids

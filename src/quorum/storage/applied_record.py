@@ -1,0 +1,88 @@
+"""The record of what a server has applied, with which it checks its replay after a crash. No I/O.
+
+    progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
+    code       length u32 · CRC-32 u32 · JSON with the server ID and the checksums of the commands
+
+The progress is overwritten before each answer, but never synced. So it survives the end of the
+process, and may be older after a power cut. The code is written and synced once for each start.
+A record that is missing or damaged only means that nothing is known, as in a directory of 0.3.
+Release 0.3 ignores the file.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Iterable, Mapping
+from typing import Final
+from zlib import crc32
+
+from attrs import frozen
+
+from quorum.core.messages import DIGEST_BYTES, Digest, ServerId, Term
+from quorum.storage.record_format import SECTOR
+
+_HEAD: Final = struct.Struct("<II")
+_STOP: Final = struct.Struct("<QQ?")
+_DIGEST: Final = struct.Struct(f"<QQI?{DIGEST_BYTES}s")
+
+
+@frozen
+class AppliedRecord:
+    """What a server knew about its state machine when it last answered."""
+
+    server_id: ServerId
+    code: Mapping[str, int]
+    """The checksum of each command; see `quorum.machine.command_code`."""
+    digests: tuple[Digest, ...]
+    """Sorted by index; the last one is at the last applied entry. `state` may be empty."""
+    term: Term
+    """The term of the last applied entry."""
+    led_term: Term
+    """A term that this server led, if it stopped cleanly after it had applied all that it had
+    committed; otherwise 0. It has acknowledged none of that term's remaining entries."""
+    is_outvoted: bool
+    """True if the server stopped while a majority had another state."""
+
+
+def pack_progress(
+    digests: Iterable[Digest], term: Term, led_term: Term, *, is_outvoted: bool
+) -> bytes:
+    """Encode the first part of a record, without its padding."""
+    rows = [_DIGEST.pack(d.index, d.results, d.format, bool(d.state), d.state) for d in digests]
+    return _sealed(_STOP.pack(term, led_term, is_outvoted) + b"".join(rows))
+
+
+def pack_record(progress: bytes, server_id: ServerId, code: Mapping[str, int]) -> bytes:
+    """Encode a whole record."""
+    described = json.dumps({"server_id": server_id, "code": dict(code)}).encode()
+    return progress.ljust(SECTOR, b"\0") + _sealed(described)
+
+
+def unpack_record(data: bytes) -> AppliedRecord | None:
+    """Decode a record; return None if there is none, or if it is damaged."""
+    try:
+        progress, described = _unsealed(data), json.loads(_unsealed(data[SECTOR:]))
+        term, led_term, is_outvoted = _STOP.unpack_from(progress)
+        rows = _DIGEST.iter_unpack(progress[_STOP.size :])
+        digests = [
+            Digest(index, state if has_state else b"", 0, results, encoding)
+            for index, results, encoding, has_state, state in rows
+        ]
+    except (ValueError, struct.error):
+        return None
+    digests.sort(key=lambda digest: digest.index)
+    server_id, code = described["server_id"], described["code"]
+    return AppliedRecord(server_id, code, tuple(digests), term, led_term, is_outvoted)
+
+
+def _sealed(body: bytes) -> bytes:
+    return _HEAD.pack(len(body), crc32(body)) + body
+
+
+def _unsealed(data: bytes) -> bytes:
+    length, checksum = _HEAD.unpack_from(data)
+    body = data[_HEAD.size : _HEAD.size + length]
+    if len(body) != length or crc32(body) != checksum:
+        raise ValueError("the checksum is wrong")
+    return body

@@ -1,0 +1,60 @@
+"""What a server does when its `async with` block ends, also by an error or a cancellation.
+
+First a leader hands over, so that the others need not wait for it. Then, when its port is closed,
+the server saves its state in place of the log. So the next start runs no old command again, and
+the code of the commands may be edited meanwhile.
+"""
+
+from __future__ import annotations
+
+from logging import WARNING
+
+import trio
+
+from quorum.core.effects import Trim
+from quorum.core.messages import SnapshotMark
+from quorum.log import log_event
+from quorum.machine.state_machine import SnapshotData
+from quorum.trio.loop import Loop
+
+
+async def save_state(loop: Loop, stored: SnapshotMark) -> None:
+    """Replace the log of a stopped loop by a snapshot, unless the `stored` one is still current.
+
+    If that fails, the next start is the same as after a crash, so the error is only logged.
+    """
+    recorder, statistics = loop.recorder, loop.core.statistics()
+    if recorder is None or not recorder.is_recording or loop.failure or statistics.stalled:
+        return
+    if statistics.difference is not None or statistics.awaits_comparison:
+        # A state that may be wrong must not replace the log.
+        recorder.write(is_outvoted=bool(statistics.difference and statistics.difference.outvoted))
+        return
+    index = loop.applier.index
+    if not (loop.applier.is_settled and statistics.snapshot_index <= index <= statistics.durable):
+        return  # the stop has interrupted a command, or the installation of the leader's snapshot
+    if loop.led_term and (index >= statistics.commit or statistics.members.voters == (loop.id,)):
+        recorder.write(led_term=loop.led_term)
+    if index == stored.index:
+        return
+    try:
+        mark = loop.core.mark_at(index)
+        await loop.storage.save_snapshot(mark, await _snapshot(loop))
+        (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log
+        await loop.storage.trim(Trim(mark, index + 1, mark.term))
+    except Exception as error:  # noqa: BLE001 - the machine may raise anything
+        log_event(
+            WARNING,
+            "state_not_saved",
+            "%(server)s could not save its state while it stopped: %(error)s. Nothing is lost, "
+            "because its next start applies the log again",
+            server=loop.id,
+            error=f"{error!r:.400}",
+        )
+
+
+async def _snapshot(loop: Loop) -> SnapshotData:
+    machine = loop.host.machine
+    if loop.host.thread is None and machine.is_large():  # the application's tasks go on meanwhile
+        return await trio.to_thread.run_sync(machine.snapshot)
+    return await loop.host.call(machine.snapshot)

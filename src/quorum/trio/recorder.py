@@ -1,0 +1,159 @@
+"""Records what a server has applied, before anybody sees it, for `replay_check` after a crash.
+
+Results alone prove little, because many commands return None. So the record also has a digest of
+the state. While the state is small and writes are few, that digest is taken before each answer.
+Otherwise the record gets the digests that the `DigestTaker` takes about a second after a write.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from logging import WARNING
+from typing import Final
+
+from attrs import evolve
+
+from quorum.core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
+from quorum.log import log_event
+from quorum.machine.state_machine import StateMachine
+from quorum.storage import KeepsAppliedRecord, Storage
+from quorum.storage.applied_record import AppliedRecord, pack_progress, pack_record, unpack_record
+from quorum.trio.digest_taker import DigestTaker, hash_of
+
+BUDGET_BYTES_MAX: Final = 1 << 20
+BUDGET_BYTES_PER_MILLISECOND: Final = 256
+"""The digests before answers are limited by a token bucket of their bytes, which is refilled by
+cluster time. That is about 2 % of a processor, and it keeps simulations deterministic."""
+
+DIGEST_COST_BYTES: Final = 4096
+"""What each digest costs in addition to its bytes."""
+
+CHANGES_STATE: Final = frozenset({Kind.COMMAND, Kind.VERSION})
+"""The kinds of entries that run the application's code."""
+
+
+async def load_record(storage: Storage, server_id: ServerId) -> AppliedRecord | None:
+    """Return the record of the last run, unless the directory's other files were replaced."""
+    if not isinstance(storage, KeepsAppliedRecord):
+        return None
+    record = unpack_record(await storage.load_applied())
+    return record if record is not None and record.server_id == server_id else None
+
+
+class Recorder:
+    """Keeps the `AppliedRecord` of one server up to date."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        code: Mapping[str, int],
+        storage: Storage,
+        digests: DigestTaker,
+        server_id: ServerId,
+    ) -> None:
+        self.code = code
+        self.has_own_code = any(code.values())
+        """False if all commands are those of the library, which the application cannot edit."""
+        self.is_recording = False
+        """False until the state is known to be right. Until then the old record is evidence."""
+        self._machine, self._digests, self._server_id = machine, digests, server_id
+        self._storage = storage if isinstance(storage, KeepsAppliedRecord) else None
+        self._snapshots: deque[Digest] = deque(maxlen=2)
+        """The sums of results at the newest snapshots, from one of which a replay will begin."""
+        self._state: Digest | None = None
+        """The newest digest of the state."""
+        self._changed = 0
+        """The last entry that may have changed the state."""
+        self._term: Term = 0
+        self._budget, self._refilled = BUDGET_BYTES_MAX, 0
+        self._has_warned = False
+
+    @property
+    def needs_digest(self) -> bool:
+        """True if the state has changed since its last digest."""
+        return self.has_own_code and self._changed > (self._state.index if self._state else 0)
+
+    def restored(self, mark: SnapshotMark) -> None:
+        """Note that a snapshot has replaced the state."""
+        self._snapshots.clear()
+        self._snapshots.append(self._digests.position())
+        self._state, self._changed, self._term = None, 0, mark.term
+
+    async def begin(self, led_term: Term = 0) -> None:
+        """Replace the old record: from now on this code answers for the state."""
+        self.is_recording = True
+        if not self._snapshots:
+            self._snapshots.append(Digest(0, b""))
+        if self.needs_digest:
+            self._take_digest()
+        if self._storage is not None:
+            record = pack_record(self._progress(led_term), self._server_id, self.code)
+            try:
+                await self._storage.save_applied(record)
+            except OSError as error:
+                self._warn(error)
+
+    def applied(self, entries: Entries) -> None:
+        """Record a run of entries. Call this before their callers get the results."""
+        self._term = entries.terms[-1]
+        if not CHANGES_STATE.isdisjoint(entries.kinds):
+            self._changed = entries.last
+        if not self.is_recording:
+            return
+        if self.needs_digest:
+            elapsed, self._refilled = entries.stamps[-1] - self._refilled, entries.stamps[-1]
+            refill = max(0, elapsed) * BUDGET_BYTES_PER_MILLISECOND
+            self._budget = min(self._budget + refill, BUDGET_BYTES_MAX)
+            if self._budget > 0:
+                self._take_digest()
+        self.write()
+
+    def digested(self, digest: Digest) -> None:
+        """Record a digest that the `DigestTaker` has taken."""
+        is_newest = self._state is None or digest.index > self._state.index
+        if is_newest and digest.start == self._digests.position().start:
+            self._state = digest
+            self.write()
+
+    def snapshot_begun(self) -> None:
+        """Note that a snapshot of all applied entries is being taken."""
+        self._snapshots.append(self._digests.position())
+        self.write()
+
+    def write(self, *, led_term: Term = 0, is_outvoted: bool = False) -> None:
+        """Overwrite the progress in the record; see `AppliedRecord` for the arguments."""
+        if self.is_recording and self._storage is not None:
+            try:
+                self._storage.note_applied(self._progress(led_term, is_outvoted=is_outvoted))
+            except OSError as error:
+                self._warn(error)
+
+    def _progress(self, led_term: Term, *, is_outvoted: bool = False) -> bytes:
+        states = () if self._state is None else (self._state,)
+        digests = (*self._snapshots, *states, self._digests.position())
+        return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted)
+
+    def _take_digest(self) -> None:
+        """Take a digest in the event loop, if the state is small. Otherwise pause for seconds."""
+        cost = 2 * BUDGET_BYTES_MAX
+        with suppress(Exception):  # the `DigestTaker` meets the same error, and logs it
+            if not self._machine.is_large():
+                data = self._machine.state_digest()
+                if isinstance(data, bytes):
+                    position, encoding = self._digests.position(), self._digests.encoding()
+                    self._state = evolve(position, state=hash_of(data), format=encoding)
+                    cost = DIGEST_COST_BYTES + len(data)
+        self._budget -= cost
+
+    def _warn(self, error: OSError) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log_event(
+                WARNING,
+                "applied_not_recorded",
+                "the record of the applied entries could not be written: %(error)s. The server "
+                "goes on, but after a crash it can check less of its replay",
+                error=str(error),
+            )

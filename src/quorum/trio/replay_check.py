@@ -1,0 +1,153 @@
+"""Brings a restarted server back to the state that it had, and checks that it is the same state.
+
+The state is a snapshot plus the commands after it. After a crash those commands run again, and if
+their code was edited meanwhile, they may do something else than what their callers were told. So
+the server compares its replay with the `AppliedRecord` before it does anything else. It does not
+trust the replay if
+
+1. the state differs from the recorded digest,
+2. the commands after that digest give other results, or
+3. a command was edited, and the log has commands after that digest. This includes those that this
+   server has never applied, because another server may have acknowledged them.
+
+Nor does it trust the replay if a majority had another state when it stopped.
+
+Such a server takes the state from the leader (`quorum.core.extensions.repair`), and cannot lead
+until then. A majority has each acknowledged command in its log. So if all servers were killed and
+edited together, either one whose replay is right becomes the leader, or there is no leader. In
+that case they stop, and leave their files as they are.
+"""
+
+from __future__ import annotations
+
+from logging import WARNING
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from quorum.core.events import Recovered, StateDiscarded
+from quorum.core.messages import Digest, Index, Term
+from quorum.errors import MachineFailed
+from quorum.log import log_event
+from quorum.storage.applied_record import AppliedRecord
+from quorum.trio.loop import Loop
+from quorum.trio.recorder import CHANGES_STATE
+
+PATIENCE_TIMEOUTS: Final = 20
+"""Election timeouts without a leader after which a server that needs the state stops."""
+
+
+def without_tail(found: Recovered) -> Recovered:
+    """Drop the entries that the snapshot covers, so that no other server gets and applies them.
+
+    An earlier release may have applied them. A follower that needs them gets the snapshot instead.
+    """
+    entries = found.entries.slice(found.mark.index + 1, found.entries.last + 1)
+    return evolve(found, entries=entries, base_term=found.mark.term)
+
+
+def applied_index_of(record: AppliedRecord | None, found: Recovered) -> Index:
+    """Return the last entry that the server is known to have applied, and so to be committed."""
+    if record is not None:
+        index = record.digests[-1].index
+        if index > found.mark.index and _term_at(found, index) == record.term:
+            return index
+    return found.mark.index
+
+
+async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> str:
+    """Apply again what was applied before; return why that cannot be trusted, or an empty text.
+
+    Raises:
+        MachineFailed: it cannot be trusted, and the cluster has no other server.
+
+    """
+    assert loop.recorder is not None
+    await loop.applier.restore(found.mark)
+    problem = "" if record is None else await _replay_and_compare(loop, found, record)
+    if not problem:
+        await loop.recorder.begin(record.led_term if record else 0)
+        return ""
+    if loop.core.statistics().members.voters == (loop.id,):
+        raise _refusal(loop, problem)
+    text = "%(server)s takes the state from the leader, because %(problem)s"
+    log_event(WARNING, "replay_differs", text, server=loop.id, problem=problem)
+    loop.applier.discard_state()
+    loop.inbox.put(StateDiscarded())
+    return problem
+
+
+async def stop_without_leader(loop: Loop, problem: str) -> None:
+    """Return when the state has arrived; raise `MachineFailed` if no leader is there to send it."""
+    patience, heard = PATIENCE_TIMEOUTS * loop.config.election_timeout, trio.current_time()
+    while not loop.applier.has_state:
+        if loop.announced.leader is not None:
+            heard = trio.current_time()
+        elif trio.current_time() - heard > patience and loop.core.statistics().needs_state:
+            raise _refusal(loop, problem)
+        await trio.sleep(loop.config.heartbeat)
+
+
+async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecord) -> str:
+    assert loop.digests is not None
+    assert loop.recorder is not None
+    if record.is_outvoted and loop.core.statistics().members.voters != (loop.id,):
+        return "its state differed from that of the majority when it stopped"
+    start, applied = found.mark.index, applied_index_of(record, found)
+    proven, gaps = start, set[int]()
+    for recorded in record.digests:
+        if not start <= recorded.index <= applied:
+            continue
+        await loop.applier.replay_run(
+            found.entries.slice(loop.applier.index + 1, recorded.index + 1)
+        )
+        if recorded.index > start and (state := await _comparable_state(loop, recorded)):
+            if state != recorded.state:
+                return _differs(proven, recorded.index, "another state")
+            proven, gaps = recorded.index, set()
+        # The two sums may have begun at different snapshots, so only their gap must be constant.
+        gaps.add((recorded.results - loop.digests.position().results) % 2**64)
+    if len(gaps) > 1:
+        return _differs(proven, applied, "other results")
+    code = loop.recorder.code
+    edited = sorted(name for name in code if record.code.get(name, code[name]) != code[name])
+    if edited and _has_unproven_commands(found, proven, applied, record.led_term):
+        return (
+            f"the code of {', '.join(edited)} was edited, and nothing shows that the commands "
+            f"after entry {proven} still have the effect that their callers were told of"
+        )
+    return ""
+
+
+async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
+    """Return the digest of the present state; empty if it cannot be compared with this one."""
+    assert loop.digests is not None
+    if not recorded.state or recorded.format != loop.digests.encoding():
+        return b""
+    return await loop.digests.state_now()
+
+
+def _has_unproven_commands(found: Recovered, proven: Index, applied: Index, led_term: Term) -> bool:
+    return any(
+        entry.kind in CHANGES_STATE and (entry.index <= applied or entry.term != led_term)
+        for entry in found.entries.slice(proven + 1, found.entries.last + 1)
+    )
+
+
+def _term_at(found: Recovered, index: Index) -> Term | None:
+    entries = found.entries
+    return entries.terms[index - entries.first] if entries.first <= index <= entries.last else None
+
+
+def _differs(after: Index, last: Index, what: str) -> str:
+    return f"the commands in entries {after + 1} to {last} now give {what} than the first time"
+
+
+def _refusal(loop: Loop, problem: str) -> MachineFailed:
+    return MachineFailed(
+        f"{loop.id} cannot restore its state from its log: {problem}. No other server has sent the "
+        f"state, so it stops with its data intact. The old code must run once: start it, stop it "
+        f"cleanly, and then start the new code. If the code is the same, a command is not "
+        f'deterministic: see "The old code must run once" in the runbook'
+    )

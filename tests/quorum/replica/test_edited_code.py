@@ -1,0 +1,307 @@
+"""Edited code never rewrites what was acknowledged, and a restarted server never shows less."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+from attrs import define, field
+
+from quorum import MachineFailed, Members, Unavailable, command
+from quorum.health import NOT_COMPARED, check
+from quorum.testing import Cluster
+from quorum.trio.server import handing_over, simulate_crash
+
+NAMES = ["al", "eva", "bo"]
+
+OUTSIDE = {"letters": 0}
+
+
+class Settings:
+    """Stands for a file or a library, whose changes no checksum of the code can see."""
+
+    def __getattr__(self, name):
+        return OUTSIDE[name]
+
+
+SETTINGS = Settings()
+
+
+def release(*, letters=0, suffix="", unused=0):
+    """Return a class whose command returns nothing, so that its results hide most edits."""
+
+    @define
+    class Users:
+        names: list[str] = field(factory=list)
+
+        @command
+        def add(self, name: str) -> None:
+            if len(name) < max(letters, SETTINGS.letters):
+                raise ValueError(unused)
+            self.names.append(name + suffix)
+
+    return Users
+
+
+OLD, CHECKED, SUFFIXED, HARMLESS = (
+    release(),
+    release(letters=3),
+    release(suffix="!"),
+    release(unused=1),
+)
+
+
+@define
+class Servers(Cluster[Any]):
+    """A cluster whose servers can be killed and edited, and may refuse to start."""
+
+    errors: dict[str, Exception] = field(factory=dict)
+
+    def failed(self, name, error):
+        """Keep the error."""
+        self.errors[name] = error
+
+    async def run(self, kind, *names):
+        """Start servers with this class. Raise the error of one that refuses at once."""
+        self.make_machine = kind
+        for name in names or self.members.voters:
+            self.errors.pop(name, None)
+            try:
+                await self.start(name)
+            except RuntimeError:  # its task has ended before it had started
+                raise self.errors[name] from None
+
+    async def end(self, *names, kill):
+        """Stop servers at the same moment."""
+        names = names or tuple(self.servers)
+        for name in names:
+            if kill:
+                simulate_crash(self.servers[name])
+            self._scopes[name].cancel()
+        for name in names:
+            await self.wait_ended(name)
+
+    async def add(self, name, *users):
+        """Write at a server."""
+        for user in users:
+            await self.replicas[name].do(type(self.machines[name]).add, user)
+
+    async def names(self, name):
+        """Read at a server."""
+        return await self.replicas[name].read(lambda it: it.names)
+
+    async def is_ready_soon(self, name):
+        """Return whether a server is ready at any moment of the next ten seconds."""
+        for _ in range(500):
+            if check(self.servers[name].statistics()).ready:
+                return True
+            await trio.sleep(0.02)
+        return False
+
+
+@asynccontextmanager
+async def written(voters, users=NAMES):
+    """Yield a cluster of the old release at the moment at which its last write is acknowledged."""
+    async with trio.open_nursery() as nursery:
+        servers = Servers(nursery, OLD, Members(voters=tuple(voters)))
+        await servers.run(OLD)
+        await servers.add((await servers.leader()).id, *users)
+        yield servers
+        nursery.cancel_scope.cancel()
+
+
+@pytest.fixture(params=["small", "large"])
+def size(request, monkeypatch):
+    """A large or busy state has no digest of its last commands."""
+    if request.param == "large":
+        monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
+
+
+@pytest.fixture
+def large(monkeypatch):
+    """No digest is taken before an answer."""
+    monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
+
+
+# A clean stop.
+
+
+@pytest.mark.parametrize("voters", ["a", "abc"])
+@pytest.mark.parametrize("edit", [CHECKED, SUFFIXED], ids=["check", "suffix"])
+async def test_after_a_clean_stop_an_edit_only_affects_new_calls(autojump_clock, voters, edit):
+    """The followers have stored the last command, but have not applied it yet."""
+    async with written(voters) as servers:
+        await servers.end(kill=False)
+        await servers.run(edit)
+        for name in voters:
+            assert await servers.is_ready_soon(name)
+            assert NAMES == await servers.names(name)
+
+
+async def test_a_server_that_missed_commands_gets_their_effect_and_not_them(autojump_clock):
+    """The others have no log before their snapshots."""
+    async with written("abc", []) as servers:
+        await servers.end("a", kill=False)
+        await servers.add("b", *NAMES)
+        await servers.end(kill=False)
+        await servers.run(CHECKED)
+        assert NAMES == await servers.names("a")
+
+
+@pytest.mark.parametrize("kill", [False, True])
+async def test_a_server_that_joins_after_an_edit_runs_no_old_command(autojump_clock, kill):
+    """Otherwise two new servers would outvote the first one."""
+    async with written("a") as servers:
+        await servers.servers["a"].take_snapshot()  # it keeps a tail of the log
+        await servers.end(kill=kill)
+        await servers.run(CHECKED)
+        await servers.start("b", members=Members())
+        await (await servers.leader()).add_member("b")
+        assert NAMES == await servers.names("b")
+
+
+async def test_a_cancelled_leader_hands_over_before_it_stops(autojump_clock):
+    """So the others have a leader when its block has ended."""
+
+    class HandingOver(Servers):
+        @asynccontextmanager
+        async def _open(self, name):
+            async with super()._open(name) as server, handing_over(server):
+                yield server
+
+    async with trio.open_nursery() as nursery:
+        servers = HandingOver(nursery, OLD, Members(voters=tuple("abc")))
+        await servers.run(OLD)
+        leader = (await servers.leader()).id
+        await servers.add(leader, *NAMES)
+        await servers.stop(leader)
+        assert any(server.is_leader for server in servers.servers.values())
+        assert (await servers.storages[leader].load()).mark.index > len(NAMES)
+        nursery.cancel_scope.cancel()
+
+
+# A crash.
+
+
+@pytest.mark.parametrize("edit", [CHECKED, SUFFIXED], ids=["check", "suffix"])
+async def test_the_only_server_refuses_an_edit_after_a_crash(autojump_clock, size, edit):
+    """Its data is intact, and the remedy that it names works."""
+    async with written("a") as servers:
+        await servers.end(kill=True)
+        for _ in range(2):
+            with pytest.raises(MachineFailed, match="The old code must run once"):
+                await servers.run(edit)
+        await servers.run(OLD)
+        await servers.end(kill=False)
+        await servers.run(edit)
+        assert NAMES == await servers.names("a")
+
+
+async def test_a_change_outside_the_code_is_noticed(autojump_clock, size, monkeypatch):
+    """The digest of the state shows it, or else the results do."""
+    async with written("a") as servers:
+        await servers.end(kill=True)
+        monkeypatch.setitem(OUTSIDE, "letters", 3)
+        with pytest.raises(MachineFailed, match=r"now give (another state|other results)"):
+            await servers.run(OLD)
+
+
+async def test_a_harmless_edit_starts_after_a_crash(autojump_clock):
+    """The digest proves that the replay has given the same state."""
+    async with written("a") as servers:
+        await servers.end(kill=True)
+        await servers.run(HARMLESS)
+        assert NAMES == await servers.names("a")
+
+
+async def test_a_large_state_gets_its_digest_when_it_is_quiet(autojump_clock, large):
+    """That includes a server that has nobody to compare it with."""
+    async with written("a") as servers:
+        await trio.sleep(2)
+        await servers.end(kill=True)
+        await servers.run(HARMLESS)
+        assert NAMES == await servers.names("a")
+
+
+@pytest.mark.parametrize("edit", [CHECKED, SUFFIXED], ids=["check", "suffix"])
+async def test_a_server_whose_replay_differs_takes_the_leaders_state(autojump_clock, size, edit):
+    """Until then it shows nothing. The repair outlasts another crash."""
+    async with written("abc") as servers:
+        await trio.sleep(0.1)
+        await servers.end("a", kill=True)
+        await servers.run(edit, "a")
+        replica = servers.replicas["a"]
+        with pytest.raises(Unavailable, match="waits for the leader's state"):
+            replica.peek(lambda it: it.names)
+        assert NAMES == await anext(replica.watch(lambda it: it.names))
+        assert await servers.is_ready_soon("a")
+        await servers.end(kill=True)
+        await servers.run(edit, "a")
+        assert NAMES == servers.replicas["a"].peek(lambda it: it.names)
+
+
+@pytest.mark.parametrize("users", [NAMES, ["al"]])
+async def test_servers_that_were_all_killed_and_edited_stop(autojump_clock, size, users):
+    """With one write, only the leader has applied it. The followers must not run it either."""
+    async with written("abc", users) as servers:
+        await servers.end(kill=True)
+        await servers.run(SUFFIXED)
+        await trio.sleep(15)
+        assert ["The old code must run once" in str(servers.errors.get(n)) for n in "abc"] == [
+            True
+        ] * 3
+        await servers.run(OLD)
+        assert users == await servers.names("a")
+
+
+async def test_one_server_with_the_old_code_repairs_the_others(autojump_clock):
+    """They vote for it."""
+    async with written("abc") as servers:
+        await trio.sleep(0.1)
+        await servers.end(kill=True)
+        await servers.run(CHECKED, "a", "b")
+        await servers.run(OLD, "c")
+        assert [NAMES] * 3 == [await servers.names(name) for name in "abc"]
+
+
+# What a restarted server shows.
+
+
+@pytest.mark.parametrize("kill", [False, True])
+async def test_a_restarted_server_shows_its_state_without_a_leader(autojump_clock, size, kill):
+    """It does so from the first moment of its block."""
+    async with written("abc") as servers:
+        await servers.names("a")
+        await servers.end(kill=kill)
+        await servers.run(OLD, "a")
+        assert NAMES == servers.replicas["a"].peek(lambda it: it.names)
+
+
+async def test_a_restarted_server_is_ready_only_after_a_comparison(autojump_clock):
+    """It says what it waits for."""
+    async with written("abc") as servers:
+        await servers.end("a", kill=False)
+        await servers.add("b", "dan")
+        await servers.run(OLD, "a")
+        reasons = []
+        while why := check(servers.servers["a"].statistics()).why:
+            reasons.append(why)
+            await trio.sleep(0.01)
+        assert NOT_COMPARED == reasons[-1]
+        assert servers.servers["a"].statistics().compared > len(NAMES)
+
+
+async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock):
+    """The new code refuses a write that the others accepted meanwhile. A rollback repairs it."""
+    async with written("abc", ["eva"]) as servers:
+        await trio.sleep(2)
+        await servers.end("a", kill=False)
+        await servers.add("b", "al")
+        await servers.run(CHECKED, "a")
+        assert not await servers.is_ready_soon("a")
+        await servers.end("a", kill=False)
+        await servers.run(OLD, "a")
+        assert await servers.is_ready_soon("a")
+        assert ["eva", "al"] == await servers.names("a")
