@@ -33,6 +33,7 @@ def test_no_guarantee_is_broken():
         "cancelled: add_order",
         "cancelled: read_orders",
         "old servers return",
+        "edit",
         "error: ClusterRecovered",
         "server stopped: MachineFailed",
         "server stopped: StorageError",

@@ -1,6 +1,6 @@
 """The replicated class in two releases, with each change that `docs/upgrades.md` allows."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Any
 
@@ -104,3 +104,20 @@ class Release:
 
 
 OLD, NEW = Release(Shop, Order), Release(NewShop, NewOrder)
+
+
+def edited(acknowledged: Iterable[int]) -> Release:
+    """Return the old release with an input check that would refuse these earlier orders."""
+    refused = frozenset(acknowledged)
+
+    @define
+    class EditedShop(Shop):
+        @command
+        def add(self, order: Order) -> list[int]:
+            if order.number in refused:
+                raise ValueError("this order is invalid now")
+            _allocate()
+            self.orders.append(order)
+            return self.numbers()
+
+    return Release(EditedShop, Order)

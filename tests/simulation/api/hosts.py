@@ -83,10 +83,12 @@ class Host:
         """None while the process does not run."""
         self.is_short_of_memory = False
         """True if the next command that allocates memory fails."""
+        self.may_refuse = self.has_refused = False
+        """Whether the server may stop, and has stopped, because the old code must run once."""
         self.failures: list[str] = []
         """The errors with which the server has stopped because of a fault."""
         self._disk_fault: tuple[int, OSError] | None = None
-        self._may_fail = self._has_lost_power = self._is_killed = False
+        self._may_fail = self._has_lost_power = self._is_killed = self._is_running = False
         self._network, self._config, self._nursery = network, config, nursery
         self._supervisor, self._process = trio.CancelScope(), trio.CancelScope()
         self._stopped = trio.Event()
@@ -111,12 +113,16 @@ class Host:
     def start(self) -> None:
         """Start the server."""
         self._supervisor, self._stopped = trio.CancelScope(), trio.Event()
+        self.has_refused = False
         with self.as_here():
             self._nursery.start_soon(self._supervise)
 
-    async def stop(self) -> None:
-        """Stop the server, and wait for its end. Faults that have not struck yet are dropped."""
-        self.crash()
+    async def stop(self, *, cleanly: bool = False) -> None:
+        """Kill or stop the server, and wait for its end. Faults that have not struck are dropped."""
+        if cleanly:
+            self.replica = None
+        else:
+            self.crash()
         self._supervisor.cancel()
         await self._stopped.wait()
         self.repair()
@@ -143,7 +149,7 @@ class Host:
         self.replica = None
         self._network.listeners.pop(self.name, None)
         self._network.disconnect(self.name, silently=power_cut)
-        self._is_killed = True
+        self._is_killed = self._is_running
         self._process.cancel()
 
     def fail_disk(self, *, power_cut: bool) -> None:
@@ -184,17 +190,19 @@ class Host:
                 self._stopped.set()
 
     async def _run_process(self) -> None:
-        self._may_fail = False
+        self._may_fail, self._is_running = False, True
         try:
             with trio.CancelScope() as self._process:
                 await self._serve()
         except QuorumError as error:
-            if not self._may_fail and not self._has_lost_power:
+            if self.may_refuse and "The old code must run once" in str(error):
+                self.has_refused = True
+            elif not self._may_fail and not self._has_lost_power:
                 raise Violation("No server stops", f"{self.name}: {error!r:.300}") from error
             self.failures.append(type(error).__name__)
         finally:
+            self._is_running = False
             self.crash()
-            self._is_killed = False
             self.disk.kill()
             if self._has_lost_power:
                 self.disk = self.random.choice(list(islice(self.disk.survivors(), 6)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -13,7 +14,7 @@ from quorum.backup import restore
 from quorum.batteries import Lock
 from quorum.recover import recover
 from quorum.testing.faulty_disk import FaultyDisk
-from tests.simulation.api.application import NEW, OLD, Release
+from tests.simulation.api.application import NEW, OLD, Release, edited
 from tests.simulation.api.checks import require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, Host, Volume, members_of
 from tests.simulation.api.workload import EXPECTED, FAILURES, Caller, add_order
@@ -68,8 +69,9 @@ async def stop(world: World, host: Host) -> None:
     if host.replica and host.replica.server.is_leader and world.random.random() < 0.5:
         with suppress(*REFUSALS):
             await at_server(host, lambda replica: replica.server.transfer_leadership())
-    world.note("stop", host.name)
-    await host.stop()
+    cleanly = world.random.random() < 0.5
+    world.note("stop" if cleanly else "kill", host.name)
+    await host.stop(cleanly=cleanly)
     await trio.sleep(world.random.uniform(0.1, 1.0))
 
 
@@ -158,6 +160,44 @@ async def roll_back(world: World) -> None:
     for release in (NEW, OLD):
         for host in hosts:
             await install(world, host, release)
+
+
+async def edit_commands(world: World) -> None:
+    """Twice install a command that would refuse all acknowledged orders, or roll that back."""
+    random, release = world.random, OLD
+    for _ in range(2):
+        await trio.sleep(random.uniform(2, 6))
+        previous, acknowledged = release, world.orders.longest
+        release = OLD if release is not OLD and random.random() < 0.5 else edited(acknowledged)
+        world.note("rollback" if release is OLD else "edit")
+        if random.random() < 0.6:
+            if await restart_together(world, release):
+                continue
+            world.note("the old code runs once")
+            require(await restart_together(world, previous), "Data intact", "the old code stops")
+        for host in world.servers:  # in a rollout, new code may apply what a server has missed
+            await repeat("a read", partial(at_server, host, lambda it: it.server.read_barrier()))
+        for host in shuffled(world):
+            await install(world, host, release)
+
+
+async def restart_together(world: World, release: Release) -> bool:
+    """Stop or kill all servers, and start this release; return False if they refuse to run it."""
+    hosts, cleanly = shuffled(world), world.random.random() < 0.5
+    world.note("stop all" if cleanly else "kill all")
+    for host in hosts:
+        await host.stop(cleanly=cleanly)
+    for host in hosts:
+        host.release, host.may_refuse = release, True
+        host.start()
+
+    def is_decided() -> bool:
+        return all(host.is_ready for host in hosts) or any(host.has_refused for host in hosts)
+
+    await world.wait_until(is_decided, "all servers are ready, or one has refused")
+    for host in hosts:
+        host.may_refuse = False
+    return not any(host.has_refused for host in hosts)
 
 
 async def replace_disks(world: World) -> None:

@@ -87,8 +87,9 @@ SCENARIOS = (
     Scenario(procedures.recover_from_survivor),
     Scenario(procedures.stall_disk, faults=False),
     Scenario(procedures.change_leader_when_idle, faults=False, callers=False),
+    Scenario(procedures.edit_commands),
 )
-"""The seeds take turns with them, so the last digit of a seed names its procedure."""
+"""The seeds take turns with them."""
 
 
 @define
