@@ -31,6 +31,7 @@ EXPERIMENTS = {
     "journal": "the journal, beside a bare write and sync of the same bytes",
     "sessions": "the cost of sessions per command",
     "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
+    "stop": "SIGTERM of a leader: the hand-over, and the saving of a small and a large state",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
 }
 """These measure one part, to decide a question of design. They are in `experiments/`."""

@@ -1,0 +1,103 @@
+"""An edited feature never rewrites what was acknowledged; see also `tests/quorum/replica`."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import frozen
+
+from catalog import CatalogError, Command, Feature, Query, Table
+from catalog.testing import open_cluster
+from quorum.health import check
+from quorumkit.errors import first_error
+
+NAMES = ("al", "bo", "eva")
+
+
+@frozen
+class User:
+    name: str
+
+
+USERS = Table("users", User, "name")
+
+
+@frozen
+class Names(Query[tuple[str, ...]]):
+    def run(self, db):
+        return tuple(sorted(user.name for user in db[USERS].all()))
+
+
+def release(letters):
+    """Return a feature that ignores shorter names, so that its results never show an edit."""
+
+    @frozen
+    class Add(Command[None]):
+        name: str
+
+        def apply(self, db):
+            if len(self.name) >= letters:
+                db[USERS].put(User(self.name))
+
+    return Feature("users", tables=[USERS], commands=[Add], queries=[Names])
+
+
+OLD, HARMLESS, CHECKED = release(0), release(1), release(3)
+
+
+async def write(cluster):
+    """Store the names with the old release."""
+    for name in NAMES:
+        await cluster.nodes["s1"].do(OLD.commands[0](name))
+
+
+async def stop_cleanly(cluster, name):
+    """End a node's block."""
+    machine = cluster._machines[name]
+    machine.scope.cancel()
+    await machine.ended.wait()
+
+
+@pytest.mark.parametrize(
+    ("stop", "feature"),
+    [(stop_cleanly, CHECKED), (lambda cluster, name: cluster.crash(name), HARMLESS)],
+    ids=["a clean stop", "a harmless edit after a crash"],
+)
+async def test_the_only_server_keeps_its_data(autojump_clock, stop, feature):
+    """It has its rows before it has a leader."""
+    async with open_cluster(OLD, servers=1, clients=0) as cluster:
+        await write(cluster)
+        await stop(cluster, "s1")
+        node = await cluster.start("s1", feature)
+        assert NAMES == Names().run(node.server.db)
+        assert NAMES == await node.read(Names())
+
+
+async def test_the_only_server_refuses_an_edit_after_a_crash(autojump_clock):
+    """The digest of the state shows what the results do not."""
+
+    async def edit():
+        async with open_cluster(OLD, servers=1, clients=0) as cluster:
+            await write(cluster)
+            await cluster.crash("s1")
+            await cluster.start("s1", CHECKED)
+
+    with pytest.raises((CatalogError, ExceptionGroup)) as raised:
+        await edit()
+    assert "The old code must run once" in str(first_error(raised.value))
+
+
+@pytest.mark.long
+async def test_a_rollout_with_crashes_takes_the_state_from_the_leader(autojump_clock):
+    """Each server is ready only after a comparison."""
+    async with open_cluster(OLD, clients=0) as cluster:
+        await write(cluster)
+        await cluster.settle()
+        for name in ("s1", "s2", "s3"):
+            await cluster.crash(name)
+            node = await cluster.start(name, CHECKED)
+            with trio.fail_after(60):
+                while not (node.raft and check(node.raft.statistics()).ready):  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+            assert node.raft.statistics().compared
+            assert NAMES == Names().run(node.server.db)

@@ -1,0 +1,89 @@
+"""Broken rules that keep edited code from rewriting what was acknowledged."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from quorum.core import election
+from quorum.core.extensions import readiness
+from quorum.trio import replay_check, server
+from tests.sabotage.api import Procedure
+from tests.sabotage.rows import Named, broken
+
+EDITED = "tests/quorum/replica/test_edited_code.py::"
+REWRITTEN = "Linearizability|Equal replicas"
+
+
+async def _nothing(*_):
+    return b""
+
+
+@broken(Procedure("edit_commands", REWRITTEN))
+def log_applied_again_as_in_0_3(patch):
+    """A server neither saves its state when it stops, nor checks its replay."""
+    patch.setattr(server, "command_code_of", lambda _: None)
+
+
+@broken(Procedure("edit_commands", REWRITTEN))
+def replay_not_checked(patch):
+    """A server saves its state when it stops, but trusts its replay after a crash."""
+
+    async def no_record(*_):
+        return None
+
+    patch.setattr(server, "load_record", no_record)
+
+
+@broken(Named(EDITED + "test_after_a_clean_stop_an_edit_only_affects_new_calls"))
+def state_not_saved_at_a_stop(patch):
+    """A clean stop is the same as a crash."""
+    patch.setattr(server, "save_state", _nothing)
+
+
+@broken(Named(EDITED + "test_a_server_that_joins_after_an_edit_runs_no_old_command"))
+def old_commands_sent_to_a_new_server(patch):
+    """A restarted leader keeps the log before its snapshot."""
+    patch.setattr(server, "without_tail", lambda found: found)
+
+
+@broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
+def unapplied_commands_trusted(patch):
+    """A follower runs a command with edited code, which the leader had acknowledged."""
+    patch.setattr(replay_check, "_has_unproven_commands", lambda *_: False)
+
+
+@broken(Named(EDITED + "test_a_change_outside_the_code_is_noticed"))
+def only_the_code_compared(patch):
+    """A server trusts its replay whenever the checksums of its commands are the same."""
+    patch.setattr(replay_check, "_differs", lambda *_: "")
+
+
+@broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
+def server_without_state_leads(patch):
+    """A server that needs the leader's state campaigns."""
+    timeout = election.election_timeout
+
+    def sabotaged(state):
+        needs_state, state.needs_state = state.needs_state, False
+        timeout(state)
+        state.needs_state = needs_state
+
+    patch.setattr(election, "election_timeout", sabotaged)
+
+
+@broken(Named(EDITED + "test_a_rollout_stops_at_the_first_server_that_differs"))
+def ready_before_the_comparison(patch):
+    """A restarted server is ready as soon as it has caught up."""
+    patch.setattr(readiness, "_may_differ", lambda _: False)
+
+
+@broken(Named(EDITED + "test_a_restarted_server_shows_its_state_without_a_leader"))
+def replay_waits_for_a_leader(patch):
+    """A restarted server shows only its snapshot until a leader tells it what is committed."""
+    load = server.load_record
+
+    async def sabotaged(*arguments):
+        record = await load(*arguments)
+        return record and evolve(record, digests=record.digests[:1])
+
+    patch.setattr(server, "load_record", sabotaged)
