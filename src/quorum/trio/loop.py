@@ -101,29 +101,8 @@ class Loop:
         self.pending = PendingTasks(config)
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
-        offloader = Offloader(fork=config.fork)
-        self.digests: DigestTaker | None = None
-        self.recorder: Recorder | None = None
-        if host.machine.has_digest and host.observer is None:
-            self.digests = digests = DigestTaker(
-                host, offloader, self.inbox, every=check, is_needed=self._needs_digests
-            )
-            if code is not None:
-                self.recorder = Recorder(host.machine, code, storage, digests, statistics.server_id)
-                digests.on_digest = self.recorder.digested
-        self.snapshots = SnapshotTaker(
-            host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
-        )
-        self.applier = Applier(
-            host,
-            storage,
-            self.pending,
-            self.inbox,
-            self.snapshots,
-            digests=self.digests,
-            recorder=self.recorder,
-            wait_durable=self._wait_durable,
-        )
+        self.storage = storage
+        self._connect_machine(check, code)
         self.announced = Announce(Role.FOLLOWER, statistics.term, None)
         """The latest announcement of role, term and leader."""
         self.announcement = trio.Event()
@@ -150,10 +129,36 @@ class Loop:
             self.counters,
             export=self.export if host.directory else None,
         )
-        self.storage = storage
         self._links = links
         self._nursery: trio.Nursery | None = None
         self._stop: Callable[[], None] | None = None
+
+    def _connect_machine(self, check: int, code: Mapping[str, int] | None) -> None:
+        """Make the parts that apply entries, and that take snapshots and digests."""
+        host, storage, offloader = self.host, self.storage, Offloader(fork=self.config.fork)
+        self.digests: DigestTaker | None = None
+        self.recorder: Recorder | None = None
+        if host.machine.has_digest and host.observer is None:
+            self.digests = digests = DigestTaker(
+                host, offloader, self.inbox, every=check, is_needed=self._needs_digests
+            )
+            if code is not None:
+                server_id = self.core.identity.server_id
+                self.recorder = Recorder(host.machine, code, storage, digests, server_id)
+                digests.on_digest = self.recorder.digested
+        self.snapshots = SnapshotTaker(
+            host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
+        )
+        self.applier = Applier(
+            host,
+            storage,
+            self.pending,
+            self.inbox,
+            self.snapshots,
+            digests=self.digests,
+            recorder=self.recorder,
+            wait_durable=self._wait_durable,
+        )
 
     # Start and stop.
 

@@ -118,7 +118,7 @@ class Host:
             self._nursery.start_soon(self._supervise)
 
     async def stop(self, *, cleanly: bool = False) -> None:
-        """Kill or stop the server, and wait for its end. Faults that have not struck are dropped."""
+        """Kill or stop the server, and wait for its end. Drop the faults that have not struck."""
         if cleanly:
             self.replica = None
         else:
