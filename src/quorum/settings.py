@@ -35,7 +35,16 @@ from quorum.errors import ConfigError
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls
 from quorum.storage.journal_storage import JournalStorage
-from quorumkit.addresses import WILDCARDS, Address, address_list, parse_address
+from quorumkit.addresses import (
+    WILDCARDS,
+    Address,
+    address_list,
+    format_address,
+    is_ip_address,
+    is_localhost,
+    parse_address,
+)
+from quorumkit.listeners import wildcard_host
 from quorumkit.settings import make, read
 
 __all__ = ["Parts", "Settings", "load_settings"]
@@ -101,13 +110,21 @@ class Settings:
     (`host:port`). Never change the names. A server that is not listed waits until it is added
     (`Server.add_member`)."""
     listen: str = field()
-    """`host:port`; by default this server's address in `members`."""
+    """`host:port`; by default this server's address in `members`. If that has a host name other
+    than `localhost`, the server listens on all addresses of its machine, at that port. A name says
+    how the others reach a server: here it may mean loopback, an old address, or nothing yet."""
     raft: Config = field(factory=Config)
     tls: Tls | None = None
 
     @listen.default
     def _usual_listen(self) -> str:
-        return self.members.get(self.name, "")
+        own = self.members.get(self.name, "")
+        try:
+            host, port = parse_address(str(own))
+        except ValueError:
+            return own  # it is checked later, with a message that names the setting
+        is_fixed = is_ip_address(host) or is_localhost(host)
+        return own if is_fixed else format_address((wildcard_host(), port))
 
     def __attrs_post_init__(self) -> None:
         if not self.listen and self.name not in self.members:

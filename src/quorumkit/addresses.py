@@ -75,6 +75,11 @@ def is_ip_address(host: str) -> bool:
     return True
 
 
+def is_localhost(host: str) -> bool:
+    """Return true for the names that mean loopback on every machine (RFC 6761, section 6.3)."""
+    return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
+
+
 def is_srv_name(text: str) -> bool:
     """Return true for the name of DNS SRV records, such as `_gossip._tcp.example.org`."""
     return text.startswith("_") and ":" not in text

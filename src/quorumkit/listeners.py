@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import socket
+from ipaddress import ip_address
 from typing import Final
 
 import trio
 
-from quorumkit.addresses import Address
+from quorumkit.addresses import WILDCARDS, Address, is_ip_address, is_localhost
 from quorumkit.system import open_socket
+
+log = logging.getLogger("quorumkit")
 
 ANY_IPV6: Final = "::"
 """All addresses of the machine, IPv6 and IPv4."""
@@ -20,12 +24,14 @@ MAPPED: Final = "::ffff:"
 async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
     """Listen for TCP connections.
 
-    `::` stands for all addresses of the machine. It includes IPv4, unless the system says
-    otherwise (`net.ipv6.bindv6only`); trio's own function always excludes it.
+    `::` stands for all addresses of the machine. It includes IPv4, which trio's own function always
+    excludes.
     """
     host, port = address
     if host != ANY_IPV6:
-        return await trio.open_tcp_listeners(port, host=host)
+        listeners = await trio.open_tcp_listeners(port, host=host)
+        _warn_if_loopback(host, [one.socket.getsockname()[0] for one in listeners])
+        return listeners
     listening = trio.socket.from_stdlib_socket(open_socket(socket.AF_INET6, socket.SOCK_STREAM))
     try:
         await listening.bind((host, port))
@@ -34,6 +40,23 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
         listening.close()
         raise
     return [trio.SocketListener(listening)]
+
+
+def _warn_if_loopback(host: str, bound: list[str]) -> None:
+    """Warn of a host name that means loopback here, as Debian's /etc/hosts makes the own name."""
+    is_meant = is_ip_address(host) or is_localhost(host)
+    if not is_meant and all(ip_address(one).is_loopback for one in bound):
+        log.warning(
+            "the name %s means the loopback address %s on this machine, so no other machine can "
+            "connect: to change that, listen on an IP address instead of the name",
+            host,
+            bound[0],
+        )
+
+
+def wildcard_host() -> str:
+    """Return the host that stands for all addresses of this machine, with IPv6 if it has that."""
+    return ANY_IPV6 if socket.has_dualstack_ipv6() else WILDCARDS[0]
 
 
 def plain_host(host: str) -> str:

@@ -204,12 +204,12 @@ def lock_file(path: Path) -> ExitStack:
 
 
 def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
-    """Return a socket to bind. One for IPv6 serves IPv4 too, unless Linux is told otherwise.
+    """Return a socket to bind. One for IPv6 serves IPv4 too.
 
     macOS refuses a datagram that exceeds the send buffer, which has 9,216 bytes by default.
     """
     opened = socket.socket(family, kind)
-    if IS_WINDOWS and family == socket.AF_INET6:
+    if family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     if not IS_WINDOWS and kind == socket.SOCK_STREAM:  # there two processes could share the port
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

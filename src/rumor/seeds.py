@@ -7,13 +7,12 @@
     find_members                        an async function that returns any of the above
 
 Seeds are kept as they were configured, and resolved at each attempt. So the agent finds members
-that have moved, and a name that does not resolve now may do so later. SRV records need the extra
-`quorumkit[dns]`.
+that have moved, and a name that does not resolve now may do so later. While a seed cannot be
+resolved, its last addresses are used. SRV records need the extra `quorumkit[dns]`.
 """
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypeAlias
 from zlib import crc32
@@ -21,6 +20,8 @@ from zlib import crc32
 import trio
 
 from quorumkit.addresses import check_address, format_address, is_srv_name, parse_address
+from quorumkit.dialler.on_trio import look_up
+from quorumkit.dialler.policy import LOOKUP_SECONDS_MAX
 from quorumkit.listeners import plain_host
 from rumor.core.messages import Address
 from rumor.errors import ConfigError
@@ -31,11 +32,11 @@ Discovery: TypeAlias = Callable[[], Awaitable[Iterable["Address | str"]]]
 Seed: TypeAlias = Address | str | Discovery
 """An `Address`, a text that names one, or a `Discovery`."""
 
-RESOLVE_SECONDS: Final = 5.0
-"""Limit for resolving one seed. Others are contacted meanwhile."""
-
 ADDRESSES_MAX: Final = 1_024
 """Addresses of one seed; more are ignored."""
+
+SRV_SECONDS: Final = 15.0
+"""Limit for the SRV records of a seed; it leaves time to pass two silent name servers."""
 
 STRAGGLER_SECONDS: Final = 2.0
 """Limit for the other host names of a seed, once one of them is resolved."""
@@ -82,10 +83,10 @@ async def resolve(seed: Seed) -> list[Address]:
 
     """
     try:
-        with trio.fail_after(RESOLVE_SECONDS):
+        with trio.fail_after(LOOKUP_SECONDS_MAX):
             found = await _resolve(seed)
     except trio.TooSlowError:
-        raise ResolveError(f"not resolved within {RESOLVE_SECONDS:g} s") from None
+        raise ResolveError(f"not resolved within {LOOKUP_SECONDS_MAX:g} s") from None
     return list(dict.fromkeys(found))[:ADDRESSES_MAX]
 
 
@@ -128,10 +129,10 @@ async def _discover(discovery: Discovery) -> list[Seed]:
 
 async def _look_up_host(address: Address) -> list[Address]:
     try:
-        found = await trio.socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
+        hosts = await look_up(address)
     except (OSError, UnicodeError) as error:
         raise ResolveError(getattr(error, "strerror", None) or str(error)) from error
-    return [(plain_host(str(each[4][0])), int(each[4][1])) for each in found]
+    return [(plain_host(host), address[1]) for host in hosts]
 
 
 async def _look_up_service(name: str) -> list[Seed]:
@@ -142,7 +143,7 @@ async def _look_up_service(name: str) -> list[Seed]:
     except ImportError as error:
         raise ResolveError("SRV records need the extra: pip install 'quorumkit[dns]'") from error
     try:
-        answer = await dns.asyncresolver.resolve(name, "SRV", lifetime=RESOLVE_SECONDS, search=True)
+        answer = await dns.asyncresolver.resolve(name, "SRV", lifetime=SRV_SECONDS, search=True)
     except dns.exception.DNSException as error:
         raise ResolveError(f"no SRV records: {error}") from error
     records = sorted(answer, key=lambda record: (record.priority, -record.weight))

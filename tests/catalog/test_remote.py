@@ -24,6 +24,9 @@ class Servers:
     async def wait_end(self, _address) -> None:
         await trio.sleep_forever()
 
+    async def reach(self, addresses):
+        return addresses[0]
+
     async def fetch(self, address, request, *, timeout, no_forward=False):
         await trio.sleep(0.001)
         if address[1] not in self.ports:

@@ -182,3 +182,13 @@ def test_the_variables_of_a_kubernetes_service_are_no_settings(file, monkeypatch
         for name in ("PORT", "PORT_80_TCP_ADDR", "SERVICE_HOST", "SERVICE_PORT_HTTP"):
             monkeypatch.setenv(f"{service}_{name}", "tcp://10.0.0.9:80")
     assert SETTINGS == load_settings(file)
+
+
+@pytest.mark.parametrize(
+    ("own", "is_everywhere"),
+    [("10.0.0.1:7000", False), ("[::1]:7000", False), ("localhost:7000", False), ("n1:7000", True)],
+)
+def test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses(own, is_everywhere):
+    """On the server's own machine that name may mean loopback, an old address, or nothing."""
+    settings = Settings(name="n1", cluster="shop", directory="data", members={"n1": own})
+    assert settings.listen in (("[::]:7000", "0.0.0.0:7000") if is_everywhere else (own,))

@@ -16,6 +16,7 @@ from tests.sabotage import (
     forming,
     kernel,
     membership,
+    networks,
     on_disk,
     operation,
     reads,
@@ -51,6 +52,7 @@ CHAPTERS = (
     balancer,
     kernel,
     forming,
+    networks,
     api,
     simulators,
 )

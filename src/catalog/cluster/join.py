@@ -16,6 +16,7 @@ from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
 from catalog.rpc.connections import Connections
 from catalog.rpc.identity import OtherCluster
+from quorumkit.outage import Outage
 from rumor.seeds import ResolveError, resolve, seed_text
 
 log = logging.getLogger("catalog")
@@ -55,7 +56,7 @@ async def join_cluster(
     """
     seeds: Sequence[rumor.Seed] = config.join if discover is None else (*config.join, discover)
     give_up = trio.current_time() + config.retry_join
-    is_logged = False
+    outage = Outage()
     while True:
         try:
             answered = await gossip.join(seeds)
@@ -83,9 +84,8 @@ async def join_cluster(
                 f"cluster is {config.cluster!r} and its data centre {config.datacenter!r} "
                 f"({problem})"
             )
-        if not is_logged:
+        if outage.failed(problem, trio.current_time()):
             log.info("no agent answers yet at %s; trying again (%s)", where, problem)
-        is_logged = True
         await trio.sleep(RETRY_SECONDS)
 
 

@@ -7,7 +7,7 @@ servers are asked who leads.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, Final
@@ -18,7 +18,7 @@ from catalog.cluster.requests import AgentInfo, Info, Role
 from catalog.errors import CatalogError
 from catalog.rpc.codec import Packed
 from catalog.rpc.connections import DOUBT_SECONDS, Connections
-from catalog.rpc.errors import ConnectionLost
+from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.request import Answerer, Request
 from quorumkit.addresses import Address, format_address
 
@@ -57,17 +57,26 @@ class LeaderWatch(Connections):
         fetch = self._connections.fetch
         if request.wait_seconds or request.datacenter or request.ANSWERER is Answerer.AGENT:
             return await fetch(address, request, no_forward=no_forward, timeout=timeout)
+        is_connected = False
         with trio.CancelScope() as scope:
             self._waiting[scope] = address, trio.current_time() + LATE_SECONDS, request.REPEATABLE
             self._in_use.set()
             try:
+                await self._connections.reach((address,))
+                is_connected = True
                 return await fetch(address, request, no_forward=no_forward, timeout=timeout)
             finally:
                 del self._waiting[scope]
+        if not is_connected:
+            raise Unreachable(f"the server at {format_address(address)} does not answer")
         raise ConnectionLost(
             f"the server at {format_address(address)} has lost contact with the others before it "
             f"answered"
         )
+
+    async def reach(self, addresses: Sequence[Address]) -> Address:
+        """See `Connections.reach`."""
+        return await self._connections.reach(addresses)
 
     def in_doubt(self, address: Address) -> bool:
         """See `Connections.in_doubt`."""
@@ -88,6 +97,8 @@ class LeaderWatch(Connections):
 
     async def _look_after(self, address: Address) -> None:
         info = await self._ask(address)
+        if self._connections.is_transferring(address):
+            return  # the question has waited behind the transfer, so the server only seems silent
         if info is None and (info := await self._ask(address, REDIAL_SECONDS)):
             # A connection that lost data in a partition may stay silent long after that has ended.
             for scope, (to, _, is_repeatable) in self._waiting.items():

@@ -123,7 +123,7 @@ class RemoteRegistry(Registry):
                 error,
             )
         else:
-            log.info("the agent does not respond: %s", error)
+            log.debug("the agent does not respond: %s", error)
 
     async def _learn_servers(self, route: Forwarder) -> None:
         """Ask a server for its peers, which needs no permission, or another agent for members."""
@@ -191,15 +191,9 @@ async def _reach(
 ) -> Address:
     """Return the first address that answers. If all refuse the handshake, do not try again."""
     while True:
-        errors: list[NoServers] = []
-        for address in addresses:
-            try:
-                await connections.check(address)
-            except NoServers as error:
-                errors.append(error)
-            else:
-                return address
-        failure = errors[0] if len(errors) == 1 else NoServers("; ".join(map(str, errors)))
-        if not any(isinstance(one.__cause__, OSError | trio.TooSlowError) for one in errors):
-            raise failure
-        await budget.pause(failure)
+        try:
+            return await connections.reach(addresses)
+        except NoServers as error:
+            if not isinstance(error.__cause__, OSError):
+                raise
+            await budget.pause(error)

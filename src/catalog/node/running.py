@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from random import Random
 from typing import Any, Final, TypeAlias, TypeVar
@@ -39,7 +39,7 @@ from catalog.cluster.requests import (
     Reload,
 )
 from catalog.config.tls import Trust
-from catalog.errors import ConfigError, Unavailable
+from catalog.errors import ConfigError, NoServers, Unavailable
 from catalog.node.base import BaseNode
 from catalog.node.certificate_expiry import CertificateExpiry
 from catalog.node.part import Part, guard_of, protected_handlers
@@ -47,7 +47,15 @@ from catalog.node.server import SERVER_REQUESTS, RunningServer, ServerPlan, Serv
 from catalog.node.shared_reads import SharedReads
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
+from catalog.rpc.errors import Behind
+from catalog.rpc.forward import (
+    MARGIN_SECONDS,
+    Forwarder,
+    NoRoute,
+    Route,
+    ask_without_waiting,
+    shuffled,
+)
 from catalog.rpc.network import Network
 from catalog.rpc.request import Handler, Request, answered_by, answers, handlers_of
 from catalog.statistics import NodeStatistics
@@ -57,6 +65,7 @@ from catalog.store.write import Write
 from catalog.store.writer import Writer
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
+from quorumkit.addresses import Address
 
 T = TypeVar("T")
 
@@ -120,6 +129,9 @@ class RunningNode(BaseNode):
         self.guard = guard_of(self._parts, required=config.acl.enabled)
         self._server_task = ServerTask(self, membership, self._parts, server)
         self._watch = LeaderWatch(network.connections, lambda: list(self.agents.servers.values()))
+        self._other_servers = Forwarder(
+            self._watch, self._list_other_servers, hold=config.hold, random=random
+        )
         self._wan = self._route_to_wan()
         self._shared_reads = SharedReads(self.relay, nursery)
         alone = OnlyDatacenter(config.datacenter) if config.serverless else None
@@ -152,6 +164,10 @@ class RunningNode(BaseNode):
             hold=self.config.hold,
             random=self.random,
         )
+
+    def _list_other_servers(self) -> list[Address]:
+        servers = self.agents.servers.items()
+        return shuffled((at for name, at in servers if name != self.config.name), self.random)
 
     def _route_to_wan(self) -> Route:
         config, pool = self.config, self.pool
@@ -205,7 +221,7 @@ class RunningNode(BaseNode):
             if isinstance(request, QueryRequest) and request.after is not None:
                 answer: Any = await self._shared_reads.read(request)
             else:
-                answer = await self._dispatcher.answer(request)
+                answer = await self._answer_own(request)
         except Exception:
             await trio.lowlevel.cancel_shielded_checkpoint()
             raise
@@ -276,8 +292,20 @@ class RunningNode(BaseNode):
 
     async def relay(self, request: Request[T]) -> T:
         """See `BaseNode.relay`."""
-        answer: T = unpacked(await self._dispatcher.answer(request))
+        answer: T = unpacked(await self._answer_own(request))
         return answer
+
+    async def _answer_own(self, request: Request[Any]) -> Any:
+        """Answer a request of this process. If the server here sends it away, ask the others."""
+        began = trio.current_time()
+        try:
+            return await self._dispatcher.answer(request)
+        except Behind as behind:
+            refusal = behind
+        rest = request.after_waiting(trio.current_time() - began)
+        with trio.move_on_after(rest.wait_seconds + MARGIN_SECONDS), suppress(NoServers):
+            return await self._other_servers.ask(rest, hold=0.0)
+        return await ask_without_waiting(self._dispatcher.answer, request, refusal)
 
     def is_elsewhere(self, request: Request[Any]) -> bool:
         """Return whether another data centre answers the request."""

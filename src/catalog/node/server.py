@@ -184,6 +184,7 @@ class RunningServer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._note_cluster)
             nursery.start_soon(self.replica.run)
+            nursery.start_soon(self.replica.notice_lag, self.node.config.raft.election_timeout)
             nursery.start_soon(self.autopilot.run)
             nursery.start_soon(self.expiry.run)
             for part in self.parts:

@@ -8,6 +8,8 @@ wait for `room` before they add a frame.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from math import inf
 
 import trio
 
@@ -21,6 +23,8 @@ WAITING_BYTES_MAX = 1024 * 1024
 """`room` waits while more than this waits to be sent."""
 SEND_SECONDS_MAX = 30.0
 """A peer that does not accept `CHUNK_BYTES` in this time counts as gone."""
+PROGRESS_SECONDS = 0.25
+"""The least time between two reports that a frame is still arriving."""
 
 FAULTS = (
     OSError,
@@ -47,6 +51,8 @@ class FrameStream:
         self._closed = False
         self.heard = trio.current_time()
         """The time at which the last bytes arrived."""
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called now and then while a large frame arrives slowly."""
 
     def put(self, frame: Frame) -> None:
         """Send a frame as far as the kernel takes it, and queue the rest; call `room` before."""
@@ -98,6 +104,7 @@ class FrameStream:
 
         Raises one of `FAULTS`.
         """
+        reported = inf
         while True:
             data = await self._read()
             self.heard = trio.current_time()
@@ -107,6 +114,10 @@ class FrameStream:
                 return []
             if frames := self._reader.feed(data):
                 return frames
+            reported = min(reported, self.heard)
+            if self.heard - reported >= PROGRESS_SECONDS:
+                reported = self.heard
+                self.on_progress()
 
     async def _read(self) -> bytes:
         if self._socket is None:

@@ -28,6 +28,7 @@ from catalog.rpc.frames import (
     ANSWER_BYTES_MAX,
     CALL_BYTES_MAX,
     MAGIC,
+    STILL_RECEIVING,
     VERSIONS,
     Cancel,
     Failure,
@@ -41,6 +42,8 @@ from catalog.rpc.frames import (
 from catalog.rpc.identity import ClusterIdentity, OtherCluster
 from catalog.rpc.request import PUSHES_MAX, Answerer, Request, Streaming
 from quorumkit.addresses import Address, format_address
+from quorumkit.dialler import DialError, Dialler, on_trio
+from quorumkit.dialler.policy import ATTEMPT_DELAY
 from quorumkit.errors import first_error, reason_of
 from quorumkit.nursery import background_tasks
 from quorumkit.system import close_in_children, keep_alive
@@ -51,7 +54,9 @@ log = logging.getLogger("catalog")
 T = TypeVar("T")
 
 DIAL_SECONDS_MAX = 3.0
-"""Limit for connecting, including the handshake."""
+"""Limit for connecting, including the handshake, but not the lookup of a name."""
+DIALLERS_MAX = 1024
+"""Addresses for which the last good answer of the name service is kept."""
 IDLE_SECONDS_MAX = 60.0
 """A connection that was idle for longer is replaced before the next request. This is well below the
 time after which the other end closes it (`catalog.rpc.serving`)."""
@@ -103,6 +108,17 @@ class Connections(ABC):
         )
         return answer
 
+    async def reach(self, addresses: Sequence[Address]) -> Address:
+        """Return the first of these agents that is connected; raise `Unreachable` if none can be.
+
+        The first one has a head start. The others are dialled meanwhile, one after the other.
+        """
+        return addresses[0]
+
+    def is_transferring(self, address: Address) -> bool:  # noqa: ARG002 - subclasses know more
+        """Return true while a large request or answer makes progress, and delays the others."""
+        return False
+
     def in_doubt(self, address: Address) -> bool:  # noqa: ARG002 - subclasses know more
         """Return true if the agent at this address failed to respond lately: ask others first."""
         return False
@@ -143,6 +159,9 @@ class Connection:
         self._pending: dict[int, PendingCall] = {}
         self._used = self._began = trio.current_time()
         """When the last request ended, and when the first of the pending ones began."""
+        self.transferring_until = -inf
+        """The time until which a slow transfer counts as under way, unless it makes progress."""
+        channel.on_progress = self._note_progress
         self._retired = False
         self._scope = trio.CancelScope()
         self._timer = trio.CancelScope()
@@ -248,16 +267,21 @@ class Connection:
             now = trio.current_time()
             wake = now + PING_SECONDS
             for pending in self._pending.values():
-                if pending.deadline <= now:
+                deadline = max(pending.deadline, self.transferring_until)
+                if deadline <= now:
                     pending.end()
-                elif pending.deadline < wake:
-                    wake = pending.deadline
+                elif deadline < wake:
+                    wake = deadline
             with trio.move_on_at(wake) as self._timer:
                 await trio.sleep_forever()
             if self.silence >= 4 * PING_SECONDS:
                 raise trio.TooSlowError("the agent does not respond")
             if self.silence >= PING_SECONDS:
                 self._channel.put(Ping(0))
+
+    def _note_progress(self) -> None:
+        """Let no request time out during a slow transfer: a repetition would be just as slow."""
+        self.transferring_until = trio.current_time() + 2 * PING_SECONDS
 
     def _take(self, frame: Frame) -> None:
         if isinstance(frame, Hello):
@@ -269,6 +293,8 @@ class Connection:
             self._identity.follow(self._cluster_id)  # gossip may not have told of a recovery yet
         if not isinstance(frame, (Result, Partial, Failure)):
             raise ProtocolError(f"the agent sent a {type(frame).__name__} instead of an answer")
+        if not frame.id and frame == STILL_RECEIVING:
+            self._note_progress()
         pending = self._pending.get(frame.id)  # absent: the caller gave up
         if pending is None or pending.ended:
             return
@@ -300,6 +326,7 @@ class SocketConnections(Connections):
         self._claims = claims
         self._source = source
         self._open: dict[Address, Connection] = {}
+        self._diallers: dict[Address, Dialler] = {}
         self._dialling: dict[Address, trio.Lock] = {}
         self._failed: dict[Address, tuple[float, str]] = {}
         """When and why the last attempt to connect to an address failed. While one is under way:
@@ -326,9 +353,39 @@ class SocketConnections(Connections):
         if (connection := self._open.get(address)) is not None:
             await connection.ended.wait()
 
-    async def check(self, address: Address) -> None:
-        """Raise `Unreachable` unless an agent answers at `address`."""
-        await self._connect(address)
+    def is_transferring(self, address: Address) -> bool:
+        """See `Connections.is_transferring`."""
+        connection = self._open.get(address)
+        return connection is not None and trio.current_time() < connection.transferring_until
+
+    async def reach(self, addresses: Sequence[Address]) -> Address:
+        """See `Connections.reach`. Connections that come too late stay open for later requests."""
+        connection = self._open.get(addresses[0])
+        if len(addresses) == 1 or (connection is not None and connection.usable):
+            await self._connect(addresses[0])
+            return addresses[0]
+        report, reports = trio.open_memory_channel[Address | Unreachable](len(addresses))
+
+        async def connect(address: Address) -> None:
+            try:
+                await self._connect(address)
+            except Unreachable as error:
+                report.send_nowait(error)
+            else:
+                report.send_nowait(address)
+
+        untried, errors = list(addresses), list[Unreachable]()
+        while len(errors) < len(addresses):
+            if untried:
+                self._nursery.start_soon(connect, untried.pop(0))
+            with trio.move_on_after(ATTEMPT_DELAY if untried else inf):
+                result = await reports.receive()
+                if not isinstance(result, Unreachable):
+                    return result
+                errors.append(result)
+        causes = [error.__cause__ for error in errors]  # an `OSError` says that a retry may help
+        cause = next((one for one in causes if isinstance(one, OSError)), causes[0])
+        raise Unreachable("; ".join(map(reason_of, errors))) from cause
 
     async def _connect(self, address: Address) -> Connection:
         connection = self._open.get(address)
@@ -359,30 +416,37 @@ class SocketConnections(Connections):
         return connection
 
     async def _dial(self, address: Address) -> Connection:
-        where = format_address(address)
         try:
-            with trio.fail_after(DIAL_SECONDS_MAX):
-                raw = await trio.open_tcp_stream(*address, local_address=self._source)
-                async with _closing_on_error(raw):
-                    keep_alive(raw)
-                    close_in_children(raw)  # its end tells the agent that an owner has died
-                    await raw.send_all(MAGIC)
-                    stream: Stream = raw
-                    if self._trust is not None:
-                        stream = await self._trust.dial(raw)
-                    channel = FrameStream(stream, frame_bytes_max=ANSWER_BYTES_MAX)
-                    channel.put(evolve(self._hello, cluster_id=self.identity.id))
-                    await channel.flush()
-                    hello = _check_hello(await channel.receive(), self._hello)
-                    check_names(stream, self._claims(address, hello))
-                    check_role(stream, AGENT_ROLES)
-                    self.identity.check(hello.cluster_id)
-        except FAULTS as error:
-            why = "it does not answer" if isinstance(error, trio.TooSlowError) else error
-            raise Unreachable(f"no agent was reached at {where}: {why}") from error
+            channel, hello = await on_trio.dial(
+                self._dialler(address), self._greet, self._nursery, source=self._source
+            )
+        except DialError as error:
+            cause = error.errors[-1] if error.errors else error
+            raise Unreachable(f"no agent was reached at {error}") from cause
         if not self._hello.name:  # an agent learns its cluster by gossip, and also asks strangers
             self.identity.learn(hello.cluster_id)
-        return Connection(channel, where, self.identity, hello.cluster_id)
+        return Connection(channel, format_address(address), self.identity, hello.cluster_id)
+
+    def _dialler(self, address: Address) -> Dialler:
+        if address not in self._diallers:
+            if len(self._diallers) >= DIALLERS_MAX:
+                del self._diallers[next(iter(self._diallers))]
+            self._diallers[address] = Dialler([address], seconds=DIAL_SECONDS_MAX, faults=FAULTS)
+        return self._diallers[address]
+
+    async def _greet(self, raw: trio.SocketStream, address: Address) -> tuple[FrameStream, Hello]:
+        keep_alive(raw)
+        close_in_children(raw)  # its end tells the agent that an owner has died
+        await raw.send_all(MAGIC)
+        stream: Stream = raw if self._trust is None else await self._trust.dial(raw)
+        channel = FrameStream(stream, frame_bytes_max=ANSWER_BYTES_MAX)
+        channel.put(evolve(self._hello, cluster_id=self.identity.id))
+        await channel.flush()
+        hello = _check_hello(await channel.receive(), self._hello)
+        check_names(stream, self._claims(address, hello))
+        check_role(stream, AGENT_ROLES)
+        self.identity.check(hello.cluster_id)
+        return channel, hello
 
     def _retire_unusable(self) -> None:
         for address in [address for address, one in self._open.items() if not one.usable]:
@@ -432,12 +496,3 @@ def _check_hello(frames: list[Frame], ours: Hello) -> Hello:
             )
         case _:
             raise ProtocolError("it is not an agent: its handshake is invalid")
-
-
-@asynccontextmanager
-async def _closing_on_error(stream: trio.abc.Stream) -> AsyncIterator[None]:
-    try:
-        yield
-    except BaseException:
-        await trio.aclose_forcefully(stream)
-        raise

@@ -35,6 +35,13 @@ class NotLeading(NoLeader):
     """The server does not lead, and was not allowed to forward the request."""
 
 
+class Behind(NotLeading):
+    """The server may miss changes, so it lets no request wait for one: ask another server.
+
+    It travels as `NotLeading`, which makes the agents and clients of release 0.3 move on, too.
+    """
+
+
 class OtherServer(NoServers):
     """Only the server with this name can answer the request."""
 

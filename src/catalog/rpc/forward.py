@@ -11,6 +11,7 @@ The sender of a command then repeats it in its session; see `catalog.store.write
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import inf
@@ -30,11 +31,14 @@ from catalog.errors import (
     ServersNeeded,
 )
 from catalog.rpc.connections import Connections
-from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
-from catalog.rpc.request import Answerer, Consistency, Handlers, Request
+from catalog.rpc.errors import Behind, ConnectionLost, NotLeading, OtherServer, Unreachable
+from catalog.rpc.request import Answerer, Consistency, Handler, Handlers, Request
 from quorumkit.addresses import Address
 from quorumkit.backoff import pauses
 from quorumkit.errors import reason_of
+from quorumkit.outage import Outage
+
+log = logging.getLogger("catalog")
 
 MARGIN_SECONDS: Final = 5.0
 """The caller waits this much longer than the other end holds the request."""
@@ -45,6 +49,8 @@ STAY_SECONDS: Final = 120.0
 """After this time the server to ask is chosen anew, so that restarted servers get their share."""
 PAUSE_SECONDS: Final = (0.02, 0.25)
 """The first and the longest pause between two attempts."""
+STALE_POLL_SECONDS: Final = 1.0
+"""The time for which a blocking query waits while no server is current."""
 NO_SERVER: Final = (
     "no server is known, and this request needs servers: check that this agent has joined its "
     "cluster. In a cluster without servers, set `serverless` on all agents"
@@ -131,6 +137,8 @@ class ServerRoute:
                 leader, is_leaderless = refusal.leader, refusal.leader is None
             except (quorum.Superseded, quorum.StateDiffers) as refusal:
                 error, differs = NoLeader(str(refusal)), isinstance(refusal, quorum.StateDiffers)
+            except Behind:
+                raise  # it is not held, because its sender may reach a server that is current
             except Overloaded as refusal:
                 if request.ANSWERER is not Answerer.LEADER:
                     raise
@@ -161,7 +169,8 @@ class ServerRoute:
                     if not request.REPEATABLE:
                         raise
             await budget.pause(error or self._no_leader())
-            if is_leaderless and not others and not isinstance(server := self._local(), str):
+            needs_leader = is_leaderless and not others and not request.wait_seconds
+            if needs_leader and not isinstance(server := self._local(), str):
                 await budget.wait_leader(server)
 
     def _others(self, request: Request[Any], leader: str | None, *, differs: bool) -> list[Address]:
@@ -255,6 +264,7 @@ class Forwarder:
         self._leaderless: Address | None = None
         """The agent that found no leader; it may be cut off from the others."""
         self._until = inf
+        self._outage = Outage(patience=hold + 1.0)  # a single request reports its own failure
 
     async def ask(
         self, request: Request[Any], *, no_forward: bool = False, hold: float | None = None
@@ -263,45 +273,99 @@ class Forwarder:
         if no_forward:
             raise NotLeading("this agent is not a server")
         budget = RetryBudget(self._hold if hold is None else hold, self._random)
-        timeout = self._hold + request.wait_seconds + MARGIN_SECONDS
-        if request.datacenter:
-            timeout += self._detour
-        leader = None
+        leader, began = None, trio.current_time()
         if self._hint and self._current and request.ANSWERER is Answerer.LEADER:
             leader = await self._hint(self._current)
         while True:
-            error: NoServers | None = None
-            if trio.current_time() >= self._until:
-                self._current, self._until = None, inf
-            for address in self._in_order(leader or self._current):
-                try:
-                    answer = await self._connections.fetch(address, request, timeout=timeout)
-                except Unreachable as unreachable:
-                    error = unreachable
-                except ConnectionLost as lost:
-                    if not request.REPEATABLE:
-                        raise
-                    error = NoServers(reason_of(lost))
-                except NoLeader:
-                    self._leaderless, self._current = address, None
+            try:
+                answer = await self._ask_each(request, leader, began)
+            except _NoAnswer as failure:
+                self._log_failure(failure.error)
+                if isinstance(failure.error, NotLeading):
+                    return await ask_without_waiting(self.ask, request, failure.error)
+                error = failure.error
+            except NoLeader as refusal:
+                self._log_failure(refusal)
+                raise
+            else:
+                if self._outage.ended():
+                    log.warning("requests are answered again")
+                return answer
+            await budget.pause(error)
+
+    async def _ask_each(self, request: Request[Any], leader: Address | None, began: float) -> Any:
+        """Make as many attempts as there are agents; raise `_NoAnswer` if all of them fail."""
+        if trio.current_time() >= self._until:
+            self._current, self._until = None, inf
+        order = self._in_order(leader or self._current)
+        error: CatalogError | None = None
+        sent_away: NotLeading | None = None
+        for _ in range(len(order)):
+            try:
+                address = await self._connections.reach(order)
+            except Unreachable as unreachable:
+                error, self._current = unreachable, None
+                break
+            try:
+                answer = await self._fetch(address, request, began)
+            except Unreachable as unreachable:
+                error = unreachable
+            except ConnectionLost as lost:
+                if not request.REPEATABLE:
                     raise
-                else:
-                    if address not in (self._current, leader):
-                        self._current = address
-                        self._until = trio.current_time() + STAY_SECONDS
-                    return answer
-                if self._current == address:
-                    self._current = None
-            await budget.pause(error or NoServers(NO_SERVER))
+                error = NoServers(reason_of(lost))
+            except NoLeader as refusal:
+                self._leaderless, self._current = address, None
+                if not isinstance(refusal, NotLeading):
+                    raise
+                sent_away = refusal
+            else:
+                if address not in (self._current, leader):
+                    self._current, self._until = address, trio.current_time() + STAY_SECONDS
+                return answer
+            if self._current == address:
+                self._current = None
+            order.remove(address)
+            order.append(address)  # it stays in the race, because it may be a load balancer
+        raise _NoAnswer(sent_away or error or NoServers(NO_SERVER))
 
-    def _in_order(self, preferred: Address | None) -> Iterator[Address]:
-        """Yield the agents to ask: first the preferred one, last those in doubt."""
-        candidates = list(self._candidates())
-        if preferred in candidates and not self._connections.in_doubt(preferred):
-            candidates.remove(preferred)
-            yield preferred
+    def _fetch(self, address: Address, request: Request[Any], began: float) -> Awaitable[Any]:
+        if request.wait_seconds and (waited := trio.current_time() - began) > STALE_POLL_SECONDS:
+            request = request.after_waiting(waited)
+        timeout = self._hold + request.wait_seconds + MARGIN_SECONDS
+        if request.datacenter:
+            timeout += self._detour
+        return self._connections.fetch(address, request, timeout=timeout)
 
-        def rank(address: Address) -> tuple[bool, bool]:
-            return self._connections.in_doubt(address), address == self._leaderless
+    def _log_failure(self, error: CatalogError) -> None:
+        """Log on behalf of all loops that repeat requests: subscriptions, watches and locks."""
+        if self._outage.failed(type(error).__name__, trio.current_time()):
+            log.warning("requests keep failing: %s", reason_of(error))
 
-        yield from sorted(candidates, key=rank)
+    def _in_order(self, preferred: Address | None) -> list[Address]:
+        """Return the agents to ask: first the preferred one, last those in doubt."""
+        in_doubt = self._connections.in_doubt
+        return sorted(
+            self._candidates(),
+            key=lambda one: (in_doubt(one), one != preferred, one == self._leaderless),
+        )
+
+
+class _NoAnswer(Exception):
+    """Each agent was asked, and the request may be repeated."""
+
+    def __init__(self, error: CatalogError) -> None:
+        self.error = error
+
+
+async def ask_without_waiting(ask: Handler, request: Request[Any], error: CatalogError) -> Any:
+    """End a request that no current server takes.
+
+    A blocking query returns early, and the `age` of its reply says that it may be out of date. So
+    stale reads go on through an outage. A subscription gets the error, and is not `connected`.
+    """
+    at_once = request.after_waiting(inf)
+    if at_once is request or not request.wait_seconds:
+        raise NoLeader(reason_of(error))
+    await trio.sleep(min(request.wait_seconds, STALE_POLL_SECONDS))
+    return await ask(at_once)

@@ -124,6 +124,10 @@ class Failure:
 
 Frame: TypeAlias = Hello | RequestFrame | Cancel | Ping | Result | Partial | Failure
 
+STILL_RECEIVING: Final = Partial(0, b"")
+"""Tells a caller that its large request makes progress. No call has the number 0, so callers of
+release 0.3 ignore it."""
+
 
 def encode(frame: Frame) -> bytes:
     """Return a frame with its length in front."""

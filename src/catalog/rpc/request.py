@@ -21,7 +21,18 @@ import enum
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from types import NoneType
-from typing import Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeVar, get_args, get_origin
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    Protocol,
+    Self,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 from attrs import field, frozen
 
@@ -101,6 +112,10 @@ class Request(Generic[T_co]):
     def wait_seconds(self) -> float:
         """Seconds for which the request may wait for a change before it is answered."""
         return 0.0
+
+    def after_waiting(self, seconds: float) -> Self:  # noqa: ARG002 - queries use it
+        """Return the request for another server, when it has waited so long for a change."""
+        return self
 
     @property
     def result_type(self) -> Any:

@@ -27,6 +27,7 @@ from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
     CALL_BYTES_MAX,
     MAGIC,
+    STILL_RECEIVING,
     VERSIONS,
     Cancel,
     Failure,
@@ -75,6 +76,13 @@ class Dispatch(Protocol):
 
     async def __call__(self, request: Request[Any], /, *, no_forward: bool) -> Any:
         """Return the result; with `no_forward` fail instead of forwarding the request."""
+
+
+class _GaveUp(ConnectionError):
+    """The caller has closed the connection early, which says nothing about its settings."""
+
+    def __init__(self) -> None:
+        super().__init__("it ended before its handshake")
 
 
 class Serving:
@@ -155,6 +163,7 @@ class Serving:
         except* FAULTS as group:
             error = first_error(group)
             level = logging.WARNING if isinstance(error, ProtocolError) else logging.DEBUG
+            level = logging.INFO if isinstance(error, _GaveUp) else level
             why = error if str(error) else "too slow"
             log.log(level, "%s: a connection from %s was closed: %s", self._hello.name, host, why)
         finally:
@@ -174,7 +183,7 @@ class Serving:
         while len(magic) < len(MAGIC):
             chunk = await raw.receive_some(len(MAGIC) - len(magic))
             if not chunk:
-                raise ProtocolError("it ended before its handshake")
+                raise _GaveUp
             magic += chunk
         stream = await self._secured(raw)
         channel = FrameStream(stream, frame_bytes_max=CALL_BYTES_MAX)
@@ -182,6 +191,8 @@ class Serving:
         match frames:
             case [Hello() as hello] if magic == MAGIC:
                 pass
+            case []:
+                raise _GaveUp
             case _:
                 raise ProtocolError("its handshake is invalid")
         try:
@@ -216,7 +227,8 @@ class Serving:
             return raw
         if not by_tls:
             channel = FrameStream(raw, frame_bytes_max=HELLO_BYTES_MAX)
-            await channel.receive()  # closing with unread data would reset the connection
+            if not await channel.receive():  # closing with unread data would reset the connection
+                raise _GaveUp
             channel.put(Failure(0, "bad-request", TLS_REQUIRED))
             await channel.flush()
             raise ProtocolError("the caller does not use TLS, this agent does: set it up there")
@@ -281,6 +293,7 @@ class Calls:
     def start(self) -> None:
         """Accept calls; cancel the nursery when the caller disconnects, or is idle for too long."""
         self._nursery.start_soon(self._end_if_idle)
+        self._channel.on_progress = partial(self._channel.put, STILL_RECEIVING)
         Workers(self._nursery, self._receive, self._take).start()
 
     async def _receive(self) -> list[Frame]:

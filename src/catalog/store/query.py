@@ -15,7 +15,7 @@ import attrs
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.limits import check_index, check_interval, seconds
+from catalog.limits import INTERVAL_SECONDS_MIN, check_index, check_interval, seconds
 from catalog.rpc.codec import NULL, Deferred, arrived, dumps
 from catalog.rpc.needs import READ, Caller, Need, Needs
 from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_type_of
@@ -95,6 +95,12 @@ class QueryRequest(Blocking, Request[Reply[T_co]], Query[T_co]):
         default=WAIT_SECONDS_MAX, kw_only=True, converter=seconds, validator=check_interval
     )
     """Wait no longer than this (seconds); then the result is the state as it is."""
+
+    def after_waiting(self, seconds: float) -> Self:
+        """See `Request.after_waiting`. When its time is up, the query returns the present state."""
+        if seconds < self.wait - INTERVAL_SECONDS_MIN:
+            return evolve_unchecked(self, wait=self.wait - seconds)
+        return evolve_unchecked(self, after=None)
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

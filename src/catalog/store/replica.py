@@ -7,12 +7,17 @@ barrier, and there is one every second for this purpose.
 
 A replica that has just started is still reading its log. It answers no reads, not even stale ones,
 until it has caught up once. Neither does one whose state differs from that of the majority.
+
+A replica whose barriers have failed for some seconds is *behind*: its server has no leader, has
+left the cluster, or has a stalled disk. It still answers stale reads, but sends away all requests
+that wait for a change, because it may never see that change.
 """
 
 from __future__ import annotations
 
 import logging
 import secrets
+from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -20,8 +25,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from catalog.rpc.codec import Packed
+from catalog.rpc.errors import Behind
 from catalog.rpc.needs import UNRESTRICTED
-from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
+from catalog.rpc.request import Consistency, Handlers, Request, answers, handlers_of
 from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.query import QueryRequest, Reply
@@ -40,6 +46,7 @@ from catalog.store.write import (
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
 from quorum.calls.releases import defer_to_oldest_founder, may_activate_release
 from quorum.machine.session_requests import SECRET_IDS, open_request
+from quorumkit.waiting_room import WaitingRoom
 
 if TYPE_CHECKING:
     from quorum import Server
@@ -50,6 +57,10 @@ T = TypeVar("T")
 
 CONFIRM_SECONDS: Final = 1.0
 """Interval of the barriers that keep `age` low."""
+BEHIND_SECONDS: Final = 3.0
+"""A replica that has not been confirmed as current for this long is behind."""
+BEHIND_ELECTION_TIMEOUTS: Final = 3
+"""The same limit for clusters with slow elections: an ordinary election sends nobody away."""
 SLOW_SECONDS: Final = 0.25
 """A query that takes longer gets a warning in the log."""
 GROUP_SECONDS_MAX: Final = 0.01
@@ -66,6 +77,8 @@ class StoreReplica:
         self.epoch = epoch
         self._confirmed = -inf
         """The last time at which the replica was known to be current."""
+        self._is_behind = False
+        self._room = WaitingRoom()
         self._slow: set[type] = set()
         self._runs = SharedRuns(store, self._find)
         self._proposing = 0
@@ -85,6 +98,37 @@ class StoreReplica:
             self._confirmed = -inf  # so not even stale reads and subscribers get this state
             raise
         self._confirmed = max(self._confirmed, begun)
+        if self._is_behind:
+            self._is_behind = False
+            log.warning("server %s is current again", self.server.id)
+
+    async def notice_lag(self, election_timeout: float) -> None:
+        """Send away the requests that wait whenever the replica falls behind, until cancelled."""
+        limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * election_timeout)
+        await trio.sleep(limit)
+        while True:
+            if self.age >= limit and not self._is_behind:
+                self._is_behind = True
+                log.warning("%s; subscriptions and blocking queries go elsewhere", self._lag())
+                self._room.send_away(Behind(self._lag()))
+            await trio.sleep(CONFIRM_SECONDS / 2)
+
+    def _lag(self) -> str:
+        return (
+            f"server {self.server.id} may miss changes, because it has no contact with a leader or "
+            f"its disk is stalled"
+        )
+
+    def waiting(self, request: Request[Any]) -> AbstractContextManager[None]:
+        """Return the block in which to answer a request; one that waits may end with `Behind`."""
+        if not request.wait_seconds:
+            return nullcontext()
+        self._refuse_if_behind()
+        return self._room.waiting()
+
+    def _refuse_if_behind(self) -> None:
+        if self._is_behind:
+            raise Behind(self._lag())
 
     async def run(self) -> None:
         """Keep `age` low until the server ends."""
@@ -102,7 +146,11 @@ class StoreReplica:
 
     def handlers(self) -> Handlers:
         """Return the handlers of all commands and queries."""
-        return {**handlers_of(self), **dict.fromkeys(self.store.schema.queries, self.read)}
+        return {**handlers_of(self), **dict.fromkeys(self.store.schema.queries, self._answer)}
+
+    async def _answer(self, read: QueryRequest[T]) -> Reply[T]:
+        with self.waiting(read):
+            return await self.read(read)
 
     @answers(Write)
     async def write(self, request: Write) -> Any:
@@ -201,6 +249,7 @@ class StoreReplica:
     async def prepare_subscriber(self, *, new: bool) -> None:
         """Wait until the replica can serve subscribers; new ones see their writes if possible."""
         if not new:
+            self._refuse_if_behind()
             await self._prepare(Consistency.STALE)
             return
         try:

@@ -25,6 +25,7 @@ from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
+from quorumkit.outage import Outage
 from rumor.snapshot import read
 
 log = logging.getLogger("catalog")
@@ -171,11 +172,15 @@ class Pool:
 
         The gossip agent keeps the addresses, resolves them again and tries those that are missing.
         """
+        outage = Outage()
         while seeds:
             others = (one for one in self.view().seen.values() if one.datacenter != self._home)
             if not any(one.alive for one in others):
                 try:
                     await self._join(seeds)
                 except Unavailable as error:
-                    log.info("%s: %s", self.gossip.name, error)
+                    if outage.failed(str(error), trio.current_time()):
+                        log.warning("%s: %s", self.gossip.name, error)
+            elif outage.ended():
+                log.warning("%s has reached another data centre", self.gossip.name)
             await trio.sleep(SEEK_SECONDS)

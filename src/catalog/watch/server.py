@@ -98,7 +98,7 @@ class Subscriptions:
         """Return the changes that a subscriber does not have, after waiting for some."""
         begun, replica, topic = trio.current_time(), self._replica, self._topic_of(request)
         await replica.prepare_subscriber(new=request.after is None)
-        with trio.move_on_after(request.wait):
+        with replica.waiting(request), trio.move_on_after(request.wait):
             while not self._delta(topic, request.after).size:
                 await replica.store.wait_change(topic)
         delta = self._delta(topic, request.after)
@@ -131,7 +131,7 @@ class Subscriptions:
         wakeup = client.wakeup = Wakeup()
         client.poll, pushes, items = request.poll, 0, 0
         unsent = None  # returned instead, if the poll times out while a push waits
-        with trio.move_on_after(request.wait):
+        with self._replica.waiting(request), trio.move_on_after(request.wait):
             while request.wait:
                 if not client.changed:
                     await wakeup.wait()

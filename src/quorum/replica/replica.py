@@ -15,7 +15,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 from attrs import evolve
-from trio import current_time, move_on_at
+from trio import current_time, move_on_at, sleep
 
 from quorum.calls.batches import Batches, CallBatch, QueuedCall
 from quorum.calls.releases import activate_release, encode_at_once, encode_call
@@ -24,7 +24,7 @@ from quorum.calls.session import LazySession
 from quorum.calls.undo import Claim, Claims, open_claims
 from quorum.config import Config, tuned
 from quorum.core.messages import Index, NodeId
-from quorum.errors import ConfigError, StateDiffers, Stopped, Unavailable
+from quorum.errors import ConfigError, QuorumError, StateDiffers, Stopped, Unavailable
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
@@ -39,6 +39,7 @@ from quorum.replica.expiry import expire_while_leading
 from quorum.storage import Storage
 from quorum.trio.server import Server, call_meters, has_state, open_server, watch_turn
 from quorumkit.nursery import background_tasks
+from quorumkit.waiting_room import WaitingRoom
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -55,6 +56,9 @@ returned. Snapshots contain this number, too."""
 
 STAMP_INTERVAL: Final = 5.0
 """The default of `Tuning.stamp_interval` in seconds, for objects that depend on cluster time."""
+
+CONFIRM_SECONDS: Final = 1.0
+"""The interval at which a server confirms that it is current, while watches wait at it."""
 
 TIMEOUTS_MAX: Final = 30
 """Election timeouts after which a call without success fails, by default."""
@@ -203,8 +207,12 @@ class Replica(Generic[S]):
             async for total in replica.watch(lambda counter: counter.total): ...
 
         Of several changes in quick succession only the last may be seen; that one is never missed.
+
+        If this server has no contact with a majority for the `timeout` of `open_replica`, the wait
+        raises `Unavailable`, as a read does: the last result may be out of date. The same iterator
+        can be used again, and misses nothing.
         """
-        return Watch(self.server, lambda: self.look(question, *args, **kwargs))
+        return Watch(self._session, lambda: self.look(question, *args, **kwargs))
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
@@ -248,8 +256,8 @@ def _answer(path: Path, question: Callable[..., R], args: Any, kwargs: Any, stat
 class Watch(Generic[R]):
     """Iterates over the changing results of a query. See `Replica.watch`."""
 
-    def __init__(self, server: Server, ask: Callable[[], Awaitable[R]]) -> None:
-        self._server, self._ask = server, ask
+    def __init__(self, session: LocalClient, ask: Callable[[], Awaitable[R]]) -> None:
+        self._server, self._room, self._ask = session.server, session.watches, ask
         self._seen: Index = -1
         """The applied index at the last evaluation of the query."""
         self._answers: list[R] = []
@@ -260,7 +268,8 @@ class Watch(Generic[R]):
 
     async def __anext__(self) -> R:
         while True:
-            await self._server.wait_applied(self._seen + 1)
+            with self._room.waiting():
+                await self._server.wait_applied(self._seen + 1)
             async with watch_turn(self._server):
                 index = self._server.applied_index
                 answer = await self._ask()
@@ -284,6 +293,7 @@ class LocalClient:
         self.server, self.machine, self.claims = server, machine, claims
         self._random = random
         self.timeout = claims.timeout
+        self.watches = WaitingRoom()
         self._session = LazySession(self._propose, random, claims.timeout)
         batches = partial(Batches, claims.nursery, closed=_stopped, bytes_max=bytes_max)
         writes = partial(batches, meter=call_meters(server)["do"], writes=True)
@@ -319,6 +329,18 @@ class LocalClient:
         attempt = partial(_until_stopped, self.server.read_barrier)
         timeout = inf if patient else self.timeout
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
+
+    async def keep_watches_current(self) -> None:
+        """End the waits of watches when this server is behind, where they would wait for ever."""
+        while True:
+            await sleep(CONFIRM_SECONDS)
+            if self.watches:
+                try:
+                    await self.read_barrier()
+                except Stopped:
+                    return  # that ends the waits by itself
+                except QuorumError as error:
+                    self.watches.send_away(error)
 
 
 async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:
@@ -388,6 +410,7 @@ async def open_replica(
         open_claims(timeout) as claims,
     ):
         session = LocalClient(server, machine, random or Random(), claims, bytes_max)
+        nursery.start_soon(session.keep_watches_current)
         nursery.start_soon(activate_release, server, machine)
         machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:

@@ -52,7 +52,8 @@ async def serve(
         directory: this server's own directory, which is created if necessary.
         members: the first members, as `"ann=10.0.0.1:7000,bob=..."` or as a mapping. All servers
             get the same ones. A server that is not listed waits until it is added.
-        listen: `host:port` for servers and for `quorum.connect`; by default as in `members`.
+        listen: `host:port` for servers and for `quorum.connect`; by default as in `members`. If
+            that gives a host name other than `localhost`: all addresses, at the same port.
         cluster: the cluster's name; by default that of the class, in lower case.
         raft: timeouts and limits.
         tls: without it, anyone who reaches the port can change the data.

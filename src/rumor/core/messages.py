@@ -11,6 +11,8 @@ No times are sent. The order of two updates about one member follows from the me
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import lru_cache
+from ipaddress import ip_address
 from typing import TypeAlias
 
 from attrs import frozen
@@ -37,6 +39,19 @@ META_BYTES_MAX = 512
 
 COORDINATE_DIMENSIONS = 8
 """Dimensions of the space of network coordinates."""
+
+
+def is_member_host(host: str) -> bool:
+    """Return true for a host that all members accept: an IP address in its canonical form."""
+    return len(host) <= 64 and _is_canonical_ip(host)
+
+
+@lru_cache(maxsize=65_536)
+def _is_canonical_ip(host: str) -> bool:
+    try:
+        return str(ip_address(host)) == host
+    except ValueError:
+        return False
 
 
 class Health(IntEnum):

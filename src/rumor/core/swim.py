@@ -22,6 +22,7 @@ from zlib import crc32
 
 from attrs import frozen
 
+from quorumkit.addresses import PORT_MAX
 from quorumkit.contract import HALF_DONE, ROUNDING, invalid_time, refuse_foreign
 from rumor.config import Config
 from rumor.core import (
@@ -95,6 +96,7 @@ from rumor.core.messages import (
     StreamPing,
     Suspect,
     UserEvent,
+    is_member_host,
 )
 from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
 from rumor.core.state import Due, Fault, State, Timer
@@ -165,6 +167,11 @@ class Swim:
     ) -> None:
         if not 1 <= len(me.name.encode()) <= NAME_BYTES_MAX:
             raise ValueError(f"the name {me.name!r} must have 1 to {NAME_BYTES_MAX} bytes")
+        if not (is_member_host(me.address[0]) and 1 <= me.address[1] <= PORT_MAX):
+            raise ValueError(
+                f"the other members would refuse the address {me.address}: give an IP address in "
+                f"its canonical form, and a port from 1 to {PORT_MAX}"
+            )
         if len(me.meta) > META_BYTES_MAX:
             raise ValueError(f"metadata of {len(me.meta)} bytes; the limit is {META_BYTES_MAX}")
         if me.health is not Health.ALIVE:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Container, Iterable, Sequence
 
+import trio
 from attrs import define, field
 
 from quorumkit.addresses import format_address
 from quorumkit.event_log import log_event
+from quorumkit.outage import Outage
 from rumor.core.events import SeedResolved
 from rumor.core.messages import Address, Name, Peer
 from rumor.errors import JoinFailed
@@ -28,6 +30,7 @@ class SeedList:
     """The addresses that were found last."""
     _problems: dict[int, str] = field(factory=dict)
     """The last error of each seed that could not be resolved."""
+    _outages: dict[int, Outage] = field(factory=dict)
     _resolving: dict[int, None] = field(factory=dict)
     _has_logged: bool = False
 
@@ -45,6 +48,7 @@ class SeedList:
             del self._seeds[dropped]
             self._addresses.pop(dropped, None)
             self._problems.pop(dropped, None)
+            self._outages.pop(dropped, None)
         return tuple(checksums)
 
     def idle(self) -> tuple[int, ...]:
@@ -52,22 +56,36 @@ class SeedList:
         return tuple(seed for seed in self._seeds if seed not in self._resolving)
 
     async def resolve(self, tag: int | None, checksum: int) -> SeedResolved:
-        """Resolve a seed for the join `tag`; an unsuccessful lookup gives no contacts."""
+        """Resolve a seed for the join `tag`; if that fails, return its last addresses."""
         if checksum not in self._seeds:  # later seeds have replaced it
             return SeedResolved(tag, checksum, ())
         self._resolving[checksum] = None
         try:
             found = await resolve(self._seeds[checksum])
         except ResolveError as error:
-            found = []
+            found = self._addresses.get(checksum, [])
             self._problems[checksum] = str(error)
         else:
             self._problems.pop(checksum, None)
         finally:
             self._resolving.pop(checksum, None)
+        self._log_lookup(checksum, is_retry=tag is None)
         self._addresses[checksum] = found
         contacts: tuple[tuple[Address, Name | None], ...] = tuple((each, None) for each in found)
         return SeedResolved(tag, checksum, contacts)
+
+    def _log_lookup(self, checksum: int, *, is_retry: bool) -> None:
+        """Log a seed whose lookups keep failing, and its recovery. A join reports its own error."""
+        if checksum not in self._seeds:
+            return
+        outage, seed = self._outages.setdefault(checksum, Outage()), self._text(checksum)
+        if (problem := self._problems.get(checksum)) is None:
+            if outage.ended():
+                text = "the seed %(seed)s is resolved again"
+                log_event(log, logging.WARNING, "seed_resolved", text, seed=seed)
+        elif is_retry and outage.failed(problem, trio.current_time()):
+            text = "the seed %(seed)s cannot be resolved: %(error)s"
+            log_event(log, logging.WARNING, "seed_not_resolved", text, seed=seed, error=problem)
 
     def explain(self, me: Peer, checksums: Sequence[int], streams: StreamTransport) -> None:
         """Report a join without an answer: log that the agent found only itself, or raise."""

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from functools import lru_cache
-from ipaddress import ip_address
 from math import isfinite
 from operator import call
 from typing import Any, Final, TypeAlias, TypeVar
@@ -60,6 +58,7 @@ from rumor.core.messages import (
     Suspect,
     UserEvent,
     Version,
+    is_member_host,
 )
 from rumor.core.record_set import (
     KEY_BYTES_MAX,
@@ -143,21 +142,13 @@ def _health(value: Any) -> Health:
     return Health(value)
 
 
-@lru_cache(maxsize=65_536)
-def _is_ip(host: str) -> bool:
-    try:
-        return str(ip_address(host)) == host
-    except ValueError:
-        return False
-
-
 def check_address(value: Any) -> Address:
     """Return an IP address and a port, or raise :class:`~rumor.errors.ProtocolError`.
 
     Host names are refused: they would have to be resolved for each datagram.
     """
     host, port = as_list(value, 2)
-    if type(host) is not str or len(host) > 64 or not _is_ip(host):
+    if type(host) is not str or not is_member_host(host):
         raise ProtocolError("expected an IP address")
     if type(port) is not int or not 1 <= port <= 65_535:
         raise ProtocolError("expected a port, 1 to 65535")

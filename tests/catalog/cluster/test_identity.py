@@ -169,7 +169,7 @@ async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
     async with open_connections(cluster="", name=name) as connections:
         connections.identity.learn(recovered)
         with suppress(Unavailable):
-            await connections.check(parse_address(server.address))
+            await connections.reach([parse_address(server.address)])
     assert bool(name) == (recovered == identity.id)
 
 

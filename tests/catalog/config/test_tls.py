@@ -233,7 +233,7 @@ async def test_a_wan_server_needs_its_own_certificate(agents, issue, names):
     trust = trust_of(issue(*names))
     async with open_connections(cluster="default/*", name="s9.dc1", trust=trust) as connections:
         with pytest.raises(Unreachable, match=f"the certificate is for {names[0]}.* lacks"):
-            await connections.check(parse_address(server.address_wan))
+            await connections.reach([parse_address(server.address_wan)])
 
 
 @pytest.mark.parametrize(
@@ -245,7 +245,7 @@ async def test_a_caller_needs_its_role_in_this_data_centre(agents, issue, caller
     server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))
     async with open_connections(cluster="", name=caller, trust=trust_of(issue(*names))) as others:
         with pytest.raises(Unreachable, match="it lacks the name"):
-            await others.check(parse_address(server.address))
+            await others.reach([parse_address(server.address)])
 
 
 async def test_a_user_does_not_send_requests_to_another_user(agents, issue, unchecked):

@@ -246,7 +246,7 @@ async def test_clusters_do_not_mix(address):
     """Both ends learn that the other belongs to another cluster."""
     async with open_connections(cluster="other", name="b") as connections:
         with pytest.raises(NoServers, match="belongs to cluster 'c'"):
-            await connections.check(address)
+            await connections.reach([address])
 
 
 async def test_a_request_that_is_too_big_is_not_sent(handler, address):

@@ -54,6 +54,9 @@ class Script:
     async def wait_leader(self):
         await trio.sleep_until(self.elected_at)
 
+    async def reach(self, addresses):
+        return addresses[0]
+
     def in_doubt(self, _address) -> bool:
         return False
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -26,6 +27,7 @@ from catalog.rpc.frames import (
     encode,
 )
 from catalog.rpc.identity import ClusterIdentity
+from catalog.rpc.serving import Calls, Greeting
 from catalog.store.query import Reply
 
 LARGE = bytes(600_000)
@@ -89,17 +91,58 @@ async def answer_all(stream: trio.SocketStream) -> None:
                 await stream.send_all(encode(Result(frame.id, dumps(Reply(None, 1)))))
 
 
-async def test_impatient_readers_soon_ask_another_agent(nursery):
-    """They give up before the hanging one counts as lost, so each would ask that one again."""
+async def test_another_agent_is_dialled_while_the_first_one_hangs(nursery, monkeypatch):
+    """The request does not wait until the attempt at the hanging one has failed."""
+    monkeypatch.setattr("catalog.rpc.connections.DIAL_SECONDS_MAX", 1000.0)
     hanging, healthy = [(await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] for _ in range(2)]
     nursery.start_soon(trio.serve_listeners, answer_all, [healthy])
     addresses = [one.socket.getsockname()[:2] for one in (hanging, healthy)]
     async with hanging, open_connections(cluster="c", name="b") as connections:
         forwarder = Forwarder(connections, lambda: addresses, hold=7.0, random=Random(1))
-        with trio.move_on_after(1.0) as first:
-            await forwarder.ask(Get("k"))
         with trio.fail_after(20):
             assert 1 == unpacked(await forwarder.ask(Get("k"))).index
 
-    assert first.cancelled_caught
     nursery.cancel_scope.cancel()
+
+
+async def test_a_slow_answer_that_makes_progress_outlasts_the_timeout(
+    pair, nursery, autojump_clock
+):
+    """A repetition would be just as slow, so the answer would never arrive."""
+    connection, theirs = pair
+    answer = encode(Result(1, LARGE))
+
+    async def trickle() -> None:
+        for start in range(0, len(answer), 30_000):
+            await trio.sleep(1)
+            await theirs.send_all(answer[start : start + 30_000])
+
+    nursery.start_soon(trickle)
+    request = Get("k")
+    assert LARGE == (await connection.call(request, b"", no_forward=False, timeout=5.0)).data
+
+
+async def test_a_slow_request_that_makes_progress_outlasts_the_timeout(nursery, autojump_clock):
+    """Only the agent knows that bytes still arrive, and pings wait behind the request."""
+    near, far = trio.testing.memory_stream_pair()
+    near.send_stream.send_all_hook = None
+
+    async def trickle() -> None:
+        while True:
+            await trio.sleep(1)
+            trio.testing.memory_stream_pump(near.send_stream, far.receive_stream, max_bytes=5_000)
+
+    async def answer(_request, *, no_forward):
+        return Reply(None, 1)
+
+    identity, channel = ClusterIdentity(), FrameStream(far, frame_bytes_max=10_000_000)
+    greeting = Greeting(channel, Hello(VERSIONS, "c", "a"), identity)
+    decoder = SimpleNamespace(request_of=lambda _call: Get("k"))
+    waiting = trio.CapacityLimiter(1)
+    Calls(channel, greeting, decoder, answer, nursery, waiting=waiting, datacenter="").start()
+    connection = Connection(FrameStream(near, frame_bytes_max=1000), "a:1", identity, "")
+    for task in (trickle, channel.write, connection.run):
+        nursery.start_soon(task)
+
+    reply = await connection.call(Get("k"), LARGE, no_forward=False, timeout=5.0)
+    assert 1 == unpacked(reply).index

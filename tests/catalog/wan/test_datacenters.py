@@ -276,7 +276,7 @@ async def test_wan_traffic_leaves_from_the_wan_address(agents):
         open_connections(cluster="", name="", source="127.0.1.1") as connections,
         trio.open_nursery() as nursery,
     ):
-        nursery.start_soon(connections.check, address)
+        nursery.start_soon(connections.reach, [address])
         async with await listener.accept() as stream:
             assert "127.0.1.1" == stream.socket.getpeername()[0]
             nursery.cancel_scope.cancel()

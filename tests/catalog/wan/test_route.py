@@ -48,6 +48,9 @@ class Script:
     def in_doubt(self, _address) -> bool:
         return False
 
+    async def reach(self, addresses):
+        return addresses[0]
+
     async def fetch(self, address, request, *, no_forward=False, timeout):
         assert not no_forward
         await trio.sleep(0.001)

@@ -344,3 +344,23 @@ async def test_a_call_without_a_majority_ends(nursery, autojump_clock):
     for question in (replica.do(Counter.add, 1), replica.read(Counter.above, 1)):
         with pytest.raises(Unavailable, match=r"no success within 1\d s.*Nothing was written"):
             await question
+
+
+async def test_a_watch_says_when_its_server_is_behind(nursery, autojump_clock):
+    """It fails as a read does, instead of hiding that it may miss changes, and can go on later."""
+    cluster = Cluster(nursery)
+    replicas = {name: await cluster.start(name) for name in NAMES}
+    lonely, *others = NAMES
+    watch = replicas[lonely].watch(lambda counter: counter.total)
+    assert 0 == await anext(watch)
+    with trio.move_on_after(60) as quiet:
+        await anext(watch)
+    assert quiet.cancelled_caught
+
+    for name in others:
+        cluster.scopes[name].cancel()
+    with trio.fail_after(60), pytest.raises(Unavailable):
+        await anext(watch)
+
+    await (await cluster.start(others[0])).do(Counter.add, 5)
+    assert 5 == await anext(watch)

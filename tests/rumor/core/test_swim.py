@@ -77,6 +77,9 @@ def test_the_member_list_cannot_be_written_from_outside() -> None:
     "me",
     [
         Peer("", ("10.0.0.1", 1)),
+        Peer("x", ("queue-x", 1)),
+        Peer("x", ("FD00::1", 1)),
+        Peer("x", ("10.0.0.1", 0)),
         Peer("x" * 129, ("10.0.0.1", 1)),
         Peer("x", ("10.0.0.1", 1), meta=b"m" * (META_BYTES_MAX + 1)),
         Peer("x", ("10.0.0.1", 1), health=Health.DEAD),
@@ -84,7 +87,7 @@ def test_the_member_list_cannot_be_written_from_outside() -> None:
 )
 def test_an_invalid_own_record_is_a_bug_of_the_caller(me: Peer) -> None:
     """The core refuses it; the driver checks before."""
-    with pytest.raises(ValueError, match=r"bytes|alive"):
+    with pytest.raises(ValueError, match=r"bytes|alive|would refuse the address"):
         Swim(me, Config(), now=0.0, random=Random(1), encode=encode)
 
 

@@ -14,7 +14,9 @@ import trio
 import trio.testing
 
 from rumor import Address, Agent, Config, ConfigError, JoinFailed, open_agent
+from rumor.seeds import resolve
 from rumor.trio.memory import MemoryNetwork
+from rumor.trio.seed_list import SeedList
 
 Clock = trio.testing.MockClock
 FAST = Config.local()
@@ -278,3 +280,30 @@ async def test_clusters_with_a_default_name_stay_apart_when_the_address_of_a_see
         async with run("mail-2", "10.0.0.1", mail.address):
             await trio.sleep(30)
             assert ["shop-1", "shop-2"] == sorted(shop.members)
+
+
+async def test_the_last_addresses_of_a_seed_serve_while_it_cannot_be_resolved(
+    names, caplog, autojump_clock
+):
+    """The log has the outage once, and its end."""
+    seeds = SeedList(count_max=1)
+    (seed,) = seeds.add([(NAME, PORT)])
+    names.names[NAME] = ["10.0.0.1"]
+    known = await seeds.resolve(None, seed)
+    hosts = names.names.pop(NAME)
+    assert [known] * 3 == [await seeds.resolve(None, seed) for _ in range(3)]
+    names.names[NAME] = hosts
+    await seeds.resolve(None, seed)
+    assert ["seed_not_resolved", "seed_resolved"] == [record.event for record in caplog.records]
+
+
+async def test_a_seed_is_resolved_although_the_first_name_server_is_silent(names, autojump_clock):
+    """The system's resolver then waits 5 s before it asks the second one."""
+    look_up = names.getaddrinfo
+
+    async def slowly(*arguments):
+        await trio.sleep(11)
+        return await look_up(*arguments)
+
+    names.names[NAME], names.getaddrinfo = ["10.0.0.1"], slowly
+    assert [("10.0.0.1", PORT)] == await resolve((NAME, PORT))

@@ -350,7 +350,7 @@ class Held(Lease):
                     news = evolve(query, after=reply.index, wait=WAIT_SECONDS)
                     await self.session.wait_news(news)
             except (Unavailable, Indeterminate) as error:
-                log.info("still waiting for a lock: %s", error)
+                log.debug("still waiting for a lock: %s", error)
                 await trio.sleep(next(pause))
 
     async def _acquire(self, key: str) -> str | None:
@@ -365,7 +365,7 @@ class Held(Lease):
                 command = Acquire(key, self.value, self.session.id)
                 applied: Applied = await self._client.ask(Write(command))
             except (Unavailable, Indeterminate) as error:
-                log.info("acquiring key %s again: %s", key, error)
+                log.debug("acquiring key %s again: %s", key, error)
                 await trio.sleep(next(pause))
                 continue
             if applied.ok:
@@ -414,6 +414,6 @@ class Held(Lease):
                 await self._client.ask(Write(command))
                 break
             except CatalogError as error:
-                log.info("releasing key %s again: %s", self.key, error)
+                log.debug("releasing key %s again: %s", self.key, error)
                 await trio.sleep(next(pause))
         self.session.give_back(self.key)

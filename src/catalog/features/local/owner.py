@@ -23,6 +23,7 @@ from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.values import Service
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
+from quorumkit.outage import Outage
 
 if TYPE_CHECKING:
     from catalog.node.client import Registry
@@ -71,14 +72,17 @@ async def _hold(registry: Registry, request: Register) -> None:
 
 
 async def _register_again(registry: Registry, request: Register) -> None:
-    pause = pauses(*REGISTER_PAUSE_SECONDS, registry.random)
+    pause, outage = pauses(*REGISTER_PAUSE_SECONDS, registry.random), Outage()
     while True:
         try:
             await registry.ask(request)
         except (CatalogError, ValueError) as error:
-            log.info("service %r is not registered yet: %s", request.service.id, error)
+            if outage.failed(type(error).__name__, trio.current_time()):
+                log.warning("service %r is not registered yet: %s", request.service.id, error)
             await trio.sleep(next(pause))
         else:
+            if outage.ended():
+                log.warning("service %r is registered again", request.service.id)
             return
 
 

@@ -1,0 +1,48 @@
+"""Broken rules of dialling, of listening, and of requests that wait at a server that is behind."""
+
+from __future__ import annotations
+
+from catalog.rpc.connections import Connection
+from quorum import settings
+from quorumkit.dialler import policy
+from quorumkit.waiting_room import WaitingRoom
+from tests.sabotage.rows import Named, broken
+
+DIALLER = "tests/quorumkit/test_dialler.py::test_"
+BEHIND = "tests/catalog/watch/test_behind.py::test_"
+SLOW = "tests/catalog/rpc/test_unresponsive.py::test_a_slow_"
+LISTENING = "test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses"
+
+
+@broken(Named(f"{DIALLER}the_last_good_answer_is_used_while_the_name_service_is_away"))
+def dialler_forgets_addresses(patch):
+    """A lookup that fails replaces the last good answer."""
+    collect = policy._Server.collect_lookup
+
+    def forget(server, now):
+        collect(server, now)
+        if server.lookup_problem:
+            server.hosts = []
+
+    patch.setattr(policy._Server, "collect_lookup", forget)
+
+
+@broken(Named(f"tests/quorum/test_settings.py::{LISTENING}"))
+def server_listens_everywhere(patch):
+    """A server listens on all addresses although `members` gives it one IP address."""
+    patch.setattr(settings, "is_ip_address", lambda _host: False)
+
+
+@broken(
+    Named(f"{BEHIND}a_waiter_gets_a_lock_that_is_released_elsewhere"),
+    Named("tests/quorum/replica/test_replica.py::test_a_watch_says_when_its_server_is_behind"),
+)
+def waits_stay_behind(patch):
+    """A server that falls behind keeps the requests that wait at it."""
+    patch.setattr(WaitingRoom, "send_away", lambda *_: None)
+
+
+@broken(Named(f"{SLOW}request_that_makes_progress_outlasts_the_timeout"))
+def slow_transfers_time_out(patch):
+    """A request to an agent times out although its bytes still flow."""
+    patch.setattr(Connection, "_note_progress", lambda _self: None)
