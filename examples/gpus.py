@@ -3,10 +3,10 @@
 Start three servers, which have no model, and then any number of workers.
 """
 
+import asyncio
 import sys
 from contextlib import suppress
 
-import trio
 from attrs import evolve, frozen
 
 import catalog
@@ -25,9 +25,10 @@ class Worker:
 WORKERS = Table(
     "workers", Worker, "name", {"free": lambda one: [] if one.job else [one.model]}, ttl=10
 )
-"""A worker is removed ten seconds after its last renewal."""
+"""A worker is removed ten seconds after its process has died."""
 
 
+@WORKERS.on_keep
 @frozen
 class Offer(Command[None]):
     """Add a worker, or make it free again."""
@@ -64,13 +65,12 @@ class Workers(Query[tuple[Worker, ...]]):
 GPUS = Feature("gpus", [WORKERS], [Offer, Claim], [Workers])
 
 
-async def stay_listed(node: catalog.Registry, worker: Worker) -> None:
-    """Renew the worker's row, and write it again if it has expired."""
+async def stay_listed(node: catalog.aio.Registry, worker: Worker) -> None:
+    """Keep the worker's row, and write it again after a long outage."""
     while True:
-        with suppress(catalog.Unavailable, catalog.Indeterminate):
-            if not await node.renew(WORKERS, worker.name):
-                await node.do(Offer(worker))
-        await trio.sleep(2)
+        with suppress(catalog.RowLost):
+            async with node.keep(WORKERS, worker) as kept:
+                await kept.wait_lost()  # a real worker would run its jobs here
 
 
 async def main(name: str, bind: str, seed: str, model: str = "") -> None:
@@ -78,9 +78,9 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
     config = catalog.AgentConfig(name, bind=bind, join=[seed], retry_join=60.0)
     if not model:
         config = evolve(config, server=True, bootstrap_expect=3, data_dir=name)
-    async with catalog.open_node(config, GPUS) as node, trio.open_nursery() as nursery:
+    async with catalog.aio.open_node(config, GPUS) as node, asyncio.TaskGroup() as tasks:
         if model:
-            nursery.start_soon(stay_listed, node, Worker(name, model))
+            tasks.create_task(stay_listed(node, Worker(name, model)))
         async for workers in node.watch(Workers()):
             print(workers, flush=True)
 
@@ -88,4 +88,4 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
 if __name__ == "__main__":
     if len(sys.argv) not in (4, 5):
         sys.exit(__doc__)
-    trio.run(lambda: main(*sys.argv[1:]))
+    asyncio.run(main(*sys.argv[1:]))

@@ -20,21 +20,22 @@ from examples.gpus import GPUS, Claim, Offer, Worker, Workers
 EXAMPLE = Path(gpus.__file__)
 
 RUN_A_WORKER = """
-import sys, trio
-from catalog import AgentConfig, connect_node, open_node
+import asyncio, sys
+from catalog import AgentConfig
+from catalog.aio import connect_node, open_node
 from examples.gpus import GPUS, Claim, Workers, main
 
 async def run():
     async with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
-        async with connect_node(server.address) as client, trio.open_nursery() as nursery:
-            nursery.start_soon(main, "w", "127.0.0.1:0", server.address, "h100")
+        async with connect_node(server.address) as client, asyncio.TaskGroup() as tasks:
+            worker = tasks.create_task(main("w", "127.0.0.1:0", server.address, "h100"))
             async for free in client.watch(Workers(free="h100")):
                 if free:
                     break
             assert "w" == (await client.do(Claim("h100", "train"))).name
-            nursery.cancel_scope.cancel()
+            worker.cancel()
 
-trio.run(run)
+asyncio.run(run())
 print(*sorted(sys.modules))
 """
 

@@ -27,6 +27,7 @@ from catalog.errors import OutOfStep as OutOfStep
 from catalog.errors import Overloaded as Overloaded
 from catalog.errors import PermissionDenied as PermissionDenied
 from catalog.errors import ProtocolError as ProtocolError
+from catalog.errors import RowLost as RowLost
 from catalog.errors import ServersNeeded as ServersNeeded
 from catalog.errors import SessionLost as SessionLost
 from catalog.errors import StartError as StartError
@@ -49,6 +50,7 @@ from catalog.features.services.values import Service as Service
 from catalog.features.services.values import View as View
 from catalog.node.client import Registry as Registry
 from catalog.node.feature import Feature as Feature
+from catalog.node.keeper import KeptRow as KeptRow
 from catalog.node.open import open_node as open_node
 from catalog.node.remote import connect_node as connect_node
 from catalog.node.replicated import open_replica as open_replica
@@ -57,6 +59,8 @@ from catalog.node.server import RunningServer as RunningServer
 from catalog.rpc.request import Consistency as Consistency
 from catalog.standard import STANDARD as STANDARD
 from catalog.standard import open_catalog as open_catalog
+from catalog.store.changes import ChangeKind as ChangeKind
+from catalog.store.changes import RowChange as RowChange
 from catalog.store.command import Applied as Applied
 from catalog.store.command import Command as Command
 from catalog.store.command import Refuse as Refuse

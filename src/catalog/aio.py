@@ -26,7 +26,7 @@ from catalog.features.kv import locks
 from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.services import subscription as services
 from catalog.features.services.values import Change, View
-from catalog.node import client, remote, replicated, running, server
+from catalog.node import client, keeper, remote, replicated, running, server
 from catalog.node import open as opening
 from catalog.node.leader_work import adapted_feature
 from catalog.rpc.request import Consistency, Request
@@ -34,6 +34,7 @@ from catalog.store.changes import RowChange
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query
+from catalog.store.table import Table
 from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
@@ -51,6 +52,7 @@ __all__ = [
     "Agent",
     "Catalog",
     "Held",
+    "KeptRow",
     "LiveSession",
     "Registry",
     "RunningNode",
@@ -85,6 +87,31 @@ class LiveSession(SessionFacade[AsyncioCallers]):
 
     lock = context(locks.LiveSession.lock, Held)
     slot = context(locks.LiveSession.slot, Held)
+
+
+class KeptRow(Facade[AsyncioCallers, keeper.KeptRow[T]], Generic[T]):
+    """A row that this program holds; see `catalog.KeptRow`."""
+
+    @property
+    def lost(self) -> str:
+        """The reason why others may have the row by now; empty as long as it is ours."""
+        return self.inner.lost
+
+    def check(self) -> None:
+        """Raise `RowLost` after a loss. Call it before each step that needs the row."""
+        self.inner.check()
+
+    def seconds_left(self) -> float:
+        """Return the time for which the row is certainly ours, even without another renewal."""
+        return self.inner.seconds_left()
+
+    async def put(self, row: T) -> None:
+        """See `catalog.KeptRow.put`."""
+        await self.callers.run(lambda: self.inner.put(row))
+
+    async def wait_lost(self) -> None:
+        """See `catalog.KeptRow.wait_lost`."""
+        await self.callers.run(self.inner.wait_lost, writes=False)
 
 
 class Subscription(AsyncioIterator[V | C], Generic[V, C]):
@@ -130,6 +157,9 @@ class Subscription(AsyncioIterator[V | C], Generic[V, C]):
 _subscribe: Callable[..., AbstractAsyncContextManager[Subscription[Any, Any]]] = context(
     lambda registry, *what: registry.subscribe(*what), Subscription
 )
+_keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(
+    lambda registry, *what: registry.keep(*what), KeptRow
+)
 
 
 class Registry(Facade[AsyncioCallers, R]):
@@ -146,6 +176,10 @@ class Registry(Facade[AsyncioCallers, R]):
     async def do(self, command: Command[T]) -> T:
         """See `catalog.Registry.do`."""
         return await self.callers.run(lambda: self.inner.do(command))
+
+    def keep(self, table: Table[T], row: T) -> AbstractAsyncContextManager[KeptRow[T]]:
+        """See `catalog.Registry.keep`."""
+        return _keep(self, table, row)
 
     async def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
         """See `catalog.Registry.renew`."""

@@ -31,7 +31,7 @@ from catalog.features.kv import locks
 from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.services import subscription as services
 from catalog.features.services.values import Change, View
-from catalog.node import client, remote, replicated, running, server
+from catalog.node import client, keeper, remote, replicated, running, server
 from catalog.node import open as opening
 from catalog.node.leader_work import adapted_feature
 from catalog.rpc.request import Consistency, Request
@@ -39,6 +39,7 @@ from catalog.store.changes import RowChange
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query
+from catalog.store.table import Table
 from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
@@ -58,6 +59,7 @@ __all__ = [
     "Agent",
     "Catalog",
     "Held",
+    "KeptRow",
     "LiveSession",
     "Registry",
     "RunningNode",
@@ -94,6 +96,31 @@ class LiveSession(SessionFacade[ThreadCallers]):
 
     lock = context(locks.LiveSession.lock, Held)
     slot = context(locks.LiveSession.slot, Held)
+
+
+class KeptRow(Facade[ThreadCallers, keeper.KeptRow[T]], Generic[T]):
+    """A row that this program holds; see `catalog.KeptRow`."""
+
+    @property
+    def lost(self) -> str:
+        """The reason why others may have the row by now; empty as long as it is ours."""
+        return self.inner.lost
+
+    def check(self) -> None:
+        """Raise `RowLost` after a loss. Call it before each step that needs the row."""
+        self.inner.check()
+
+    def seconds_left(self) -> float:
+        """Return the time for which the row is certainly ours, even without another renewal."""
+        return self.inner.seconds_left()
+
+    def put(self, row: T) -> None:
+        """See `catalog.KeptRow.put`."""
+        self.callers.run(lambda: self.inner.put(row))
+
+    def wait_lost(self) -> None:
+        """See `catalog.KeptRow.wait_lost`."""
+        self.callers.run(self.inner.wait_lost, writes=False)
 
 
 class Subscription(ThreadIterator[V | C], Generic[V, C]):
@@ -139,6 +166,9 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
 _subscribe: Callable[..., AbstractContextManager[Subscription[Any, Any]]] = context(
     lambda registry, *what: registry.subscribe(*what), Subscription
 )
+_keep: Callable[..., AbstractContextManager[KeptRow[Any]]] = context(
+    lambda registry, *what: registry.keep(*what), KeptRow
+)
 
 
 class Registry(Facade[ThreadCallers, R]):
@@ -155,6 +185,10 @@ class Registry(Facade[ThreadCallers, R]):
     def do(self, command: Command[T]) -> T:
         """See `catalog.Registry.do`."""
         return self.callers.run(lambda: self.inner.do(command))
+
+    def keep(self, table: Table[T], row: T) -> AbstractContextManager[KeptRow[T]]:
+        """See `catalog.Registry.keep`."""
+        return _keep(self, table, row)
 
     def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
         """See `catalog.Registry.renew`."""

@@ -15,6 +15,7 @@
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
     ├── SessionLost     a session or lock that ended before its block
+    ├── RowLost         a row of `Registry.keep` that may have ended before its block
     ├── ConfigError     an invalid setting; nothing was started
     ├── StartError      the agent could not start: port in use, wrong directory, no address answers
     ├── AgentFailed     the agent had to stop: its disk failed, or there is a bug
@@ -62,6 +63,14 @@ class SessionLost(CatalogError):
 
     Another session may hold the lock by now, so the block was cancelled. Stop using the protected
     resource, and acquire the lock again.
+    """
+
+
+class RowLost(CatalogError):
+    """The row of a `Registry.keep` block was removed, or could not be renewed in time.
+
+    Another process may get the row, so the block was cancelled. Stop the work that depends on the
+    row, and enter a new block.
     """
 
 

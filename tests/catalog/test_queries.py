@@ -58,7 +58,7 @@ POOL = Feature("pool", [WORKERS, OTHERS], [Add], [Page, Applied])
 
 
 @pytest.fixture
-async def cluster(autojump_clock):
+async def cluster():
     async with open_cluster(POOL, servers=1, clients=3) as cluster:
         for worker in (Worker("a"), Worker("b"), Worker("c", "us")):
             await cluster.nodes["c1"].do(Add(worker))
@@ -66,7 +66,7 @@ async def cluster(autojump_clock):
         yield cluster
 
 
-async def test_fields_with_the_names_of_options_are_ordinary_fields(cluster):
+async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clock, cluster):
     node = cluster.nodes["c1"]
     assert await node.read(Page("us")) == ["c"]
     assert await node.read(Page(after="a", wait=9), consistency=Consistency.STALE) == ["b"]
@@ -85,7 +85,9 @@ def test_a_server_runs_the_validators_of_a_query():
         loads(dumps(request), type(request), validate=True)
 
 
-async def test_watchers_share_one_run_for_each_change_of_their_rows(cluster, nursery):
+async def test_watchers_share_one_run_for_each_change_of_their_rows(
+    autojump_clock, cluster, nursery
+):
     seen = {}
 
     async def watch(name):
@@ -106,20 +108,20 @@ async def test_watchers_share_one_run_for_each_change_of_their_rows(cluster, nur
     nursery.cancel_scope.cancel()
 
 
-async def test_a_read_sees_each_earlier_write_even_if_it_reads_no_row(cluster):
+async def test_a_read_sees_each_earlier_write_even_if_it_reads_no_row(autojump_clock, cluster):
     node = cluster.nodes["c1"]
     before = await node.read(Applied())
     await node.do(Add(Worker("d")))
     assert await node.read(Applied()) > before
 
 
-async def test_a_reader_may_change_its_result(cluster):
+async def test_a_reader_may_change_its_result(autojump_clock, cluster):
     (await cluster.nodes["s1"].read(Page())).clear()
     assert await cluster.nodes["s1"].read(Page()) == ["a", "b"]
     assert len(RUNS) == 1
 
 
-async def test_a_result_is_released_after_a_while(cluster):
+async def test_a_result_is_released_after_a_while(autojump_clock, cluster):
     await cluster.nodes["s1"].read(Page())
     await trio.sleep(KEEP_SECONDS + 2)
     await cluster.nodes["s1"].read(Page())
@@ -134,7 +136,9 @@ class Reader(Caller):
         return need.name in self.names
 
 
-async def test_readers_share_a_run_and_its_encoding_only_if_they_may_see_the_same(cluster):
+async def test_readers_share_a_run_and_its_encoding_only_if_they_may_see_the_same(
+    autojump_clock, cluster
+):
     replica, request = cluster.nodes["s1"].server.replica, request_for(Page())
     replies = [
         await replica.read(evolve_unchecked(request, caller=Reader(*names)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from math import inf
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from catalog.errors import ProtocolError
 from catalog.rpc.request import answers
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.content import BaseTable
-from catalog.store.leases import LeaseClock, RenewRow
+from catalog.store.leases import LeaseClock, RenewRow, RenewRows, holder_of, period_index
 from catalog.store.replica import StoreReplica
 from catalog.store.topics import ALL, KEY
 from catalog.store.transactions import Batch, batches
@@ -59,10 +60,25 @@ class Expiry:
         table = self._db.tables.get(request.table)
         if table is None:
             raise ValueError(f"the servers have no table {request.table!r}")
+        if holder_of(self._db, table, request.key) is not None:
+            return False
         rows = self._db[table].where(KEY, request.key)
         exists = any(table.shown(row, request.caller) is not None for row in rows)
         clock = self._clocks.get(table)  # the sender's release may be the first with a `ttl`
         return exists and (clock is None or clock.renew(request.key, now=self._now()))
+
+    @answers(RenewRows)
+    async def _renew_held(self, request: RenewRows) -> tuple[int, ...]:
+        await self._confirm()
+        db, now, lost = self._db, self._now(), []
+        for name, numbers in request.rows.items():
+            table = db.tables.get(name)
+            for key, number in numbers.items():
+                holder = None if table is None else holder_of(db, table, key)
+                is_own = holder and (holder.client, holder.number) == (request.client, number)
+                if not (table and is_own and self._clocks[table].renew(key, now=now)):
+                    lost.append(number)
+        return tuple(lost)
 
     async def renew(self, table: BaseTable[Any, Any], key: str) -> bool:
         """See `Registry.renew`; raise `NotLeader` unless this server leads."""
@@ -123,19 +139,28 @@ class Expiry:
             self._clocks = {table: LeaseClock(table.name) for table in self._tables}
             self._started, self._followed = (raft.term, self._db.active), None
         for table in filter(self._db.has_ttl, self._tables):
-            clock, rows = self._clocks[table], self._db[table]
+            for key in self._changed_keys(table):
+                index = period_index(self._db, table, key)
+                self._clocks[table].follow(key, self._ttl_of(table, key), index, now=now)
+        self._followed = self._db.applied
+
+    def _changed_keys(self, table: BaseTable[Any, Any]) -> Iterable[str]:
+        """Return the keys whose row or holder may have changed since the clock has looked."""
+        keys: list[str] = []
+        for one in filter(None, (table, table.holders)):
+            rows = self._db[one]
             changes = None if self._followed is None else rows.changes(*ALL, self._followed)
             if changes is None:
-                keys = [*clock.leased, *map(table.key_of, rows.where(*ALL))]
+                keys += (*self._clocks[table].leased, *map(one.key_of, rows.where(*ALL)))
             else:
-                keys = [table.key_of(change.row) for change in changes]
-            for key in dict.fromkeys(keys):
-                clock.follow(key, self._ttl_of(table, key), rows.index_of(KEY, key), now=now)
-        self._followed = self._db.applied
+                keys += (one.key_of(change.row) for change in changes)
+        return dict.fromkeys(keys)
 
     def _ttl_of(self, table: BaseTable[Any, Any], key: str) -> float | None:
         """Return a row's time to live. A fault of the feature must not affect the other rows."""
         assert table.ttl is not None, "only these tables have clocks"
+        if (holder := holder_of(self._db, table, key)) is not None:
+            return holder.ttl
         try:
             for row in self._db[table].where(KEY, key):
                 return None if (ttl := table.ttl(row)) is None else max(0.0, float(ttl))

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager
 from functools import cached_property, partial
 from pathlib import Path
 from random import Random
@@ -22,12 +23,14 @@ import trio
 from catalog.cluster import backup_file
 from catalog.cluster.requests import Info, Member, Members
 from catalog.errors import Indeterminate, NoLeader, ServersNeeded, Unavailable
+from catalog.node.keeper import Keeper, KeptRow
 from catalog.rpc.request import Consistency, Request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.leases import RenewRow
 from catalog.store.query import Query, QueryRequest, Reply, as_request, request_for
+from catalog.store.table import Table
 from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
@@ -91,10 +94,32 @@ class Registry(ABC):
         result: T = (await self.ask(Write(command))).result()
         return result
 
+    def keep(self, table: Table[T], row: T) -> AbstractAsyncContextManager[KeptRow[T]]:
+        """Write a row that expires, renew it while the block runs, and remove it at the end.
+
+        async with registry.keep(WORKERS, Worker("w1", "h100")) as kept:
+            await serve()
+
+        The row is written by the table's `on_keep` command. Only this block extends its life, and
+        one request renews all rows of this client. The block begins when the row has no other
+        holder, and a leader has answered; until then it waits, and logs why.
+
+        Raises:
+            Refused: the command has refused the row.
+            RowLost: the block was cancelled, because the row may expire, or a command removed it.
+
+        """
+        return self._keeper.keep(table, row)
+
+    @cached_property
+    def _keeper(self) -> Keeper:
+        return Keeper(self.ask, self.nursery, self.random)
+
     async def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
         """Give a row of a table with `ttl` its full time to live again, without a log entry.
 
-        Return false if the row does not exist or has expired; write it again then.
+        Return false if the row does not exist, has expired, or belongs to a `keep` block. For a row
+        that stands for a process, use `keep`: a restarted process would renew its old row here.
 
         Raises:
             ValueError: the servers have no such table, or it has no `ttl`.

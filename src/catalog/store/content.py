@@ -177,6 +177,8 @@ class BaseTable(Generic[Row, C]):
         """Returns a row's time to live. The content then needs `delete`, and the index `KEY`."""
         self.ttl_key = f"{name} (ttl)"
         """The key under which the schemas record that the rows expire."""
+        self.holders: BaseTable[Any, Any] | None = None
+        """The table with the `Holder` of each kept row; `None` without `Table.on_keep`."""
         self.row = row
         self.key = key
         self.create = create

@@ -4,11 +4,15 @@ Renewals are not written to the log; only the leader notes them. So a renewal is
 and a new leader, which knows no renewals, gives each row a new period. A row is therefore removed
 no sooner than its time to live after its last write or renewal, and later if the leader changes
 or pauses. `catalog.cluster.expiry` runs the clock.
+
+A row of `Registry.keep` has a holder, which is replicated in a table of its own. Only the holder
+begins a new period for such a row. A `put` of others does not, or it would keep a dead holder's row
+alive. `catalog.node.keeper` is the holder's side.
 """
 
 from __future__ import annotations
 
-from collections.abc import KeysView
+from collections.abc import Iterable, KeysView, Mapping
 from math import inf
 from typing import Any, ClassVar, Final
 
@@ -17,14 +21,18 @@ from attrs import define, field, frozen
 from catalog.limits import check_name, check_text
 from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import Answerer, Request, request
-from catalog.store.command import Command
-from catalog.store.content import Store
+from catalog.store.command import Command, Refuse
+from catalog.store.content import BaseTable, Store
+from catalog.store.table import Holder
 from catalog.store.topics import KEY
+from quorum.objects.active_schema import stored_key
 from quorumkit.deadlines import Deadlines
 
 RETRY_SECONDS: Final = 2.0
 RETRY_SECONDS_MAX: Final = 60.0
 """An expired row that still exists is reported again after a pause, which doubles up to this."""
+HELD: Final = "held"
+"""The code of the refusal for a row that has another holder."""
 
 
 @frozen
@@ -36,25 +44,127 @@ class ExpireRow(Command[None]):
     table: str
     key: str
     index: int
-    """The log index of the row's last change, when the leader decided."""
+    """The row's `period_index`, when the leader decided."""
     ttl: float
     """The seconds that have passed without a renewal, for triggers that look at `db.commands`."""
 
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
-        rows = db[db.tables[self.table]]
-        if rows.index_of(KEY, self.key) == self.index:
-            rows.delete(self.key)
+        table = db.tables[self.table]
+        if period_index(db, table, self.key) == self.index:
+            db[table].delete(self.key)
 
 
-def _needs_of_renewal(renew: RenewRow, server: Any) -> tuple[Need, ...]:
-    return (Need("feature", WRITE, server.db.feature_of(server.db.tables.get(renew.table))),)
+def holder_of(db: Store, table: BaseTable[Any, Any], key: str) -> Holder | None:
+    """Return the holder of a row, or `None`."""
+    return None if table.holders is None else db[table.holders].get(key)
 
 
-@request(Answerer.LEADER, needs=_needs_of_renewal)
+def period_index(db: Store, table: BaseTable[Any, Any], key: str) -> int:
+    """Return the log index of the last write that has begun a new period for a row."""
+    is_held = holder_of(db, table, key) is not None
+    index: int = db[table.holders if is_held and table.holders else table].index_of(KEY, key)
+    return index
+
+
+@frozen
+class HolderCommand(Command[Any]):
+    """The base class of the commands with which a client takes, checks and removes its row."""
+
+    table: str = field(validator=check_name)
+    key: str
+    client: str = field(validator=check_name)
+    number: int
+
+    def needs(self, db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        return (_need_to_write(db, self.table),)
+
+    def _tables(self, db: Store) -> tuple[BaseTable[Any, Any], BaseTable[Any, Any]]:
+        """Return the table of the row, and that of its holder."""
+        table = db.tables.get(self.table)
+        if table is None or table.holders is None or not _is_active(db, table.holders):
+            raise Refuse(f"table {self.table!r} has no `on_keep` on all servers: upgrade them")
+        return table, table.holders
+
+    def _own_holder(self, db: Store) -> Holder | None:
+        """Return the row's holder, if any; refuse if that is another client or a later attempt."""
+        holder: Holder | None = db[self._tables(db)[1]].get(self.key)
+        if holder is not None and (holder.client != self.client or holder.number > self.number):
+            raise Refuse(f"row {self.key!r} has another holder", HELD)
+        return holder
+
+
+@frozen
+class HoldRow(HolderCommand):
+    """Become the holder of a row that this transaction has written; return its time to live."""
+
+    def apply(self, db: Store) -> float:
+        """See `Command.apply`."""
+        self._own_holder(db)
+        table, holders = self._tables(db)
+        row = db[table].get(self.key)
+        if row is None:
+            raise Refuse(f"the `on_keep` command of {self.table!r} must put row {self.key!r}")
+        ttl = table.ttl(row) if table.ttl else None
+        if ttl is None or not 0 < ttl < inf:
+            raise Refuse(f"row {self.key!r} has the ttl {ttl}, and a kept row needs some seconds")
+        db[holders].put(Holder(self.key, self.client, self.number, float(ttl)))
+        return float(ttl)
+
+
+@frozen
+class CheckHolder(HolderCommand):
+    """Refuse, and so undo the transaction, unless the client holds the row."""
+
+    reads_only: ClassVar[bool] = True
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        if self._own_holder(db) is None:
+            raise Refuse(f"row {self.key!r} has no holder")
+
+
+@frozen
+class ReleaseRow(HolderCommand):
+    """Remove a row, if the client holds it."""
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        if self._own_holder(db) is not None:
+            db[db.tables[self.table]].delete(self.key)
+
+
+HOLDER_COMMANDS: Final = (HoldRow, CheckHolder, ReleaseRow)
+"""Only a registry with `Table.on_keep` has these, so the others keep the schemas of release 0.3."""
+
+
+def _is_active(db: Store, table: BaseTable[Any, Any]) -> bool:
+    """Return whether all servers have a table, by the schemas that the cluster has recorded."""
+    return db.active is not None and stored_key(table.name) in db.active.recorded
+
+
+def _need_to_write(db: Store, table: str) -> Need:
+    return Need("feature", WRITE, db.feature_of(db.tables.get(table)))
+
+
+@request(
+    Answerer.LEADER,
+    needs=lambda renew, server: [_need_to_write(server.db, table) for table in renew.rows],
+)
+@frozen
+class RenewRows(Request[tuple[int, ...]]):
+    """Renew the rows that a client holds; return the numbers of those that it has lost."""
+
+    client: str = field(validator=check_name)
+    rows: Mapping[str, Mapping[str, int]] = field(hash=False)
+    """`Holder.number` by table and key."""
+
+
+@request(Answerer.LEADER, needs=lambda renew, server: [_need_to_write(server.db, renew.table)])
 @frozen
 class RenewRow(Request[bool]):
-    """Give a row its time to live again; false if it does not exist, or has expired."""
+    """Give a row its time to live again; false if it is gone, has expired, or has a holder."""
 
     table: str = field(validator=check_name)
     key: str = field(validator=check_text)

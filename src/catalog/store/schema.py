@@ -13,7 +13,7 @@ from catalog.rpc.request import Request
 from catalog.store.command import Command, tag_of
 from catalog.store.content import BaseTable
 from catalog.store.immutable import check_immutable
-from catalog.store.leases import ExpireRow
+from catalog.store.leases import HOLDER_COMMANDS, ExpireRow
 from catalog.store.query import Query, Reply, request_class
 from catalog.store.restore import PENDING_RESTORE, AppendChunk
 from catalog.store.table import Table
@@ -75,6 +75,8 @@ class FeatureSet:
                 if isinstance(table, Table):
                     check_immutable(table.row, table.name)  # now all annotations can be resolved
                 _add(self.tables, "table", table.name, table)
+                if table.holders is not None:
+                    _add(self.tables, "table", table.holders.name, table.holders)
             for kind in feature.commands:
                 _check_command(kind)
                 _add(self.commands, "command", tag_of(kind), kind)
@@ -82,6 +84,9 @@ class FeatureSet:
                 _check_query(query)
             declared = (*feature.tables, *feature.commands, *feature.queries)
             self.owners.update(dict.fromkeys(declared, feature.name))
+        if any(table.holders for table in self.tables.values()):
+            for kind in HOLDER_COMMANDS:
+                _add(self.commands, "command", tag_of(kind), kind)
         self.queries = tuple(request_class(kind) for one in features for kind in one.queries)
         """The classes of the requests that carry the queries."""
         self._format = CommandFormat(self.commands)

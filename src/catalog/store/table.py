@@ -43,6 +43,7 @@ from quorum.objects.records import field_hints
 log = logging.getLogger("catalog")
 
 Row = TypeVar("Row")
+Writer = TypeVar("Writer", bound=Callable[..., Any])
 
 ROWS_PER_PART: Final = 64
 """Rows in one part of a snapshot."""
@@ -56,6 +57,19 @@ class RowsHead:
 
     extinction: int
     groups: tuple[tuple[Group, int], ...]
+
+
+@frozen
+class Holder:
+    """The process that keeps a row, and that alone can extend its life; see `Registry.keep`."""
+
+    key: str
+    client: str
+    """A random name, which each client chooses at its start."""
+    number: int
+    """Counts the client's attempts to take a row, so that a delayed one cannot undo a later one."""
+    ttl: float
+    """The time to live that the holder relies on. Writes of others do not change it."""
 
 
 class Rows(Content[Row]):
@@ -288,8 +302,9 @@ class Table(BaseTable[Row, Rows[Row]]):
         indexes: secondary indexes by name. Each function returns the text, or the texts, under
             which `Rows.where` finds a row, or `None`.
         ttl: the time to live of the rows in seconds, or a function that returns it for a row, with
-            `None` for ever. The leader removes a row that was neither put nor renewed
-            (`Registry.renew`) for so long. A new leader gives each row its full time again.
+            `None` for ever. The leader removes a row that its holder (`Registry.keep`) has not
+            renewed for so long, or a row without a holder that was neither put nor renewed. A new
+            leader gives each row its full time again.
         visible: returns the permission that a reader of a row needs. Queries and subscriptions
             leave out the other rows; commands see all of them.
         watch_needs: takes an index and a value, and returns the permissions for a subscription to
@@ -324,7 +339,28 @@ class Table(BaseTable[Row, Rows[Row]]):
         ttl_of = ttl if ttl is None or callable(ttl) else lambda _row: ttl
         super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs, ttl=ttl_of)
         self.indexes = dict(indexes)
+        self.keep_command: Callable[[Row], Any] | None = None
+        """Returns the command that writes a kept row; see `on_keep`."""
         self.has_log_indexes = "create_index" in fields or "modify_index" in fields
+
+    def on_keep(self, command: Writer) -> Writer:
+        """Declare the command with which `Registry.keep` writes a row; use it as a decorator.
+
+        The command takes the row as its only argument. It puts the row, or raises `Refuse`. So a
+        kept row passes the same checks, permissions and triggers as any other.
+        """
+        if self.ttl is None:
+            raise ValueError(f"the rows of table {self.name!r} do not expire: give it a `ttl`")
+        self.keep_command = command
+        if self.holders is None:
+            self.holders = holders = Table(f"{self.name} (holders)", Holder, "key")
+
+            @self.on_change_of(self)
+            def forget_holder(db: Store, old: Row, new: Row | None) -> None:
+                if new is None:
+                    db[holders].delete(self.key_of(old))
+
+        return command
 
     def index_key(self, index: str) -> str:
         """Return the key under which the recorded schemas have a secondary index."""
