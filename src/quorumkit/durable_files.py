@@ -26,7 +26,8 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644, shared: bool = 
     """Replace a file such that after a power cut it is the old one or the new one.
 
     In a folder that is `shared` with others, the unfinished file has a random name. In our own it
-    has a fixed one, so that those of crashes do not pile up.
+    has a fixed one, so that those of crashes do not pile up. Such a file must have one writer at a
+    time, who also takes the data only when it is its turn.
 
     Raises:
         OSError: the file is the old one.

@@ -149,6 +149,7 @@ async def test_a_delayed_attempt_does_not_undo_a_later_one(autojump_clock, clust
         await node.do(Transaction([Offer(LLAMA), HoldRow("workers", "w1", "client", 1)]))
 
 
+@pytest.mark.long
 async def test_a_row_outlasts_an_election_and_stays_listed_through_a_long_outage(autojump_clock):
     async with open_cluster(GPUS) as cluster, trio.open_nursery() as nursery:
         node = cluster.nodes["c1"]

@@ -61,7 +61,10 @@ class Middleware:
     ) -> aiohttp.ClientResponse:
         url, host, send = request.url, request.host, request.send
         in_memory = isinstance(request.body, bytes | aiohttp.BytesPayload)
-        exchange = Exchange(balancer, request.method, request.headers, in_memory=in_memory)
+        timeout = request.session.timeout.sock_read or request.session.timeout.total
+        exchange = Exchange(
+            balancer, request.method, request.headers, in_memory=in_memory, timeout=timeout
+        )
         if request.proxy is not None and is_environment_proxy(str(request.proxy)):
             request.proxy = None
         # It is the name for TLS, and keeps the connections of each service apart.

@@ -8,8 +8,9 @@ import asyncio
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from math import inf
 from random import Random
 from types import TracebackType
 from typing import Final, Protocol
@@ -30,6 +31,14 @@ from catalog.balancer.pool import (
 
 POLL_SECONDS: Final = 0.01
 """The pause of a request that waits for the first instance. Polling suits every event loop."""
+WAIT_SECONDS: Final = 5.0
+"""The default of `BalancerConfig.wait`."""
+RELOAD_SECONDS_MAX: Final = 600.0
+"""A service whose last instance has left counts as being reloaded for this time."""
+NO_TIMEOUT_SECONDS: Final = 60.0
+"""The time that an HTTP request without a timeout waits for such a service."""
+DRAINING: Final = "it is draining"
+"""The `Endpoint.problem` of an instance that is about to leave."""
 DEADLINE_SECONDS_MIN: Final = 0.1
 """An attempt that is cancelled after this time has probably missed its caller's deadline. That
 counts as an error, so it ejects only an instance at which it happens more often than at others."""
@@ -60,6 +69,12 @@ class Balancer:
         """The instances of the last `update`."""
         self.outage = "the registry has not answered yet"
         """Why the instances may be out of date, for errors; empty while they are current."""
+        self.used_at = time.monotonic()
+        """The time of the last `pick` or `statistics`, or of the last lookup in `Balancers`."""
+        self.on_use: Callable[[], object] | None = None
+        """`Balancers` sets this while it does not follow the service, and resumes when called."""
+        self._emptied_at = -inf
+        """The time at which the last usable instance has left; `-inf` if it has failed instead."""
         self._pool = Pool(service, self.config, Random())
         self._lock = threading.Lock()
         self._ended: deque[tuple[Attempt, float, str | None, Failure]] = deque()
@@ -77,10 +92,15 @@ class Balancer:
             pool.update(endpoints)
             self.endpoints, self.outage = endpoints, ""
             before, self._addresses = self._addresses, pool.addresses()
+            if before and not self._addresses:
+                has_failed = any(
+                    one.problem not in ("", DRAINING) for one in endpoints if one.address in before
+                )
+                self._emptied_at = -inf if has_failed else time.monotonic()
             for address in before - self._addresses:
                 self._disconnect_if_gone(address)
 
-    def pick(self, key: str | bytes | None = None) -> Pick:
+    def pick(self, key: str | bytes | None = None, *, timeout: float = 0.0) -> Pick:
         """Choose an instance for the block of a `with` or an `async with` statement.
 
             with balancer.pick() as instance:
@@ -91,17 +111,34 @@ class Balancer:
 
         Args:
             key: requests with equal keys go to the same instance while that one is usable.
+            timeout: the seconds that the caller can wait for an instance that is being reloaded.
 
         Raises:
-            NoInstance: on entering the block, if there was no instance for `config.wait` seconds.
+            NoInstance: on entering the block, if no instance came in time; see `config.wait`.
 
         """
-        return Pick(self, key)
+        return Pick(self, key, timeout)
 
     def statistics(self) -> tuple[EndpointStatistics, ...]:
         """Return the instances with their requests, failures and latencies."""
+        self.note_use()
         with self._locked() as pool:
             return pool.statistics()
+
+    def note_use(self) -> None:
+        """Tell `Balancers` that the program still needs this service."""
+        self.used_at = time.monotonic()
+        if (on_use := self.on_use) is not None:
+            on_use()
+
+    def _deadline(self, timeout: float | None) -> float:
+        """Return the time until which a request with this timeout waits for an instance."""
+        now = time.monotonic()
+        if self.config.wait is not None:
+            return now + self.config.wait
+        if now > self._emptied_at + RELOAD_SECONDS_MAX:
+            return now + WAIT_SECONDS
+        return now + max(WAIT_SECONDS, NO_TIMEOUT_SECONDS if timeout is None else timeout)
 
     def add_connected(self, connected: Connected) -> None:
         """Tell an adapter from now on when to close its connections; it is referenced weakly."""
@@ -154,10 +191,11 @@ class Pick:
                         raise
     """
 
-    def __init__(self, balancer: Balancer, key: str | bytes | None) -> None:
+    def __init__(self, balancer: Balancer, key: str | bytes | None, timeout: float | None) -> None:
+        balancer.note_use()
         self._balancer = balancer
         self._key = key
-        self._deadline = time.monotonic() + balancer.config.wait
+        self._deadline = balancer._deadline(timeout)
         self._earlier: list[Attempt] = []
         self._present: Attempt | None = None
         self._next: Attempt | None = None

@@ -5,19 +5,22 @@ from __future__ import annotations
 import os
 import re
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from math import isfinite
-from typing import Final, Self, TypeAlias
+from typing import Any, Final, Self, TypeAlias
+from weakref import WeakValueDictionary
 
 import trio
 from attrs import define, evolve, field, frozen
 
 import catalog
-from catalog.balancer.balancer import Balancer
+from catalog.balancer.balancer import DRAINING, Balancer
 from catalog.balancer.connection import AgentAccess, Background, keep_trying
-from catalog.balancer.pool import BalancerConfig, Endpoint, NoInstance
+from catalog.balancer.pool import BalancerConfig, Endpoint
+from catalog.balancer.user_follow import UserFollow
 from catalog.cluster.requests import Info
 from catalog.config.addresses import parse_address
 from catalog.features.coordinates.table import Coordinates
@@ -28,7 +31,9 @@ from quorumkit.nursery import background_tasks
 from quorumkit.wakeup import Wakeup
 
 SERVICES_MAX: Final = 1024
-"""The services that one `Balancers` follows."""
+"""The services that one `Balancers` follows. A further one replaces the least recently used."""
+IDLE_SECONDS: Final = 600.0
+"""A service without instances is not followed any more if it was not used for this time."""
 MAP_SECONDS: Final = 30.0
 """The time between two reads of the data centres, and of the distances to other nodes."""
 OUTAGE_SECONDS: Final = 15.0
@@ -73,8 +78,9 @@ class Balancers:
         token: an access token; by default that in `$CATALOG_TOKEN_FILE`, else `$CATALOG_TOKEN`.
         config: the settings of all balancers.
         services: other settings for single services, by name in any case.
-        follow: for a custom registry, an async function `(client, balancer)` that runs in that
-            thread and calls `balancer.update` with each new list. It is started again after errors.
+        follow: for a custom registry, a function `(client, balancer)` that calls `balancer.update`
+            with each new list. It is started again after errors. It runs in the asyncio loop that
+            uses the balancers, or else under trio; an ordinary function gets a thread.
 
     Raises:
         ConfigError: `agent` is not `host:port`, or one of those variables is wrong.
@@ -89,12 +95,13 @@ class Balancers:
         token: str | None = None,
         config: BalancerConfig | None = None,
         services: Mapping[str, BalancerConfig] | None = None,
-        follow: Follow | None = None,
+        follow: Callable[[Any, Balancer], object] | None = None,
     ) -> None:
         self._access = AgentAccess(agent, trust, token)
         self._config = config or BalancerConfig()
         self._configs = {name.lower(): one for name, one in (services or {}).items()}
-        self._follow = follow or follow_service
+        self._user_follow = None if follow is None else UserFollow(follow)
+        self._follow: Follow = self._user_follow or follow_service
         self._by_process: dict[int, _Following] = {}
         """After a `fork` the thread is gone, and it may have held any lock."""
 
@@ -124,7 +131,11 @@ class Balancers:
         following = self._by_process.get(process) or self._by_process.setdefault(
             process, _Following(self._access, self._follow)
         )
-        return following.balancers.get(target) or following.add(target, self._make(target))
+        if self._user_follow is not None:
+            self._user_follow.note_loop()
+        balancer = following.balancers.get(target) or following.add(target, self._make(target))
+        balancer.note_use()
+        return balancer
 
     def _make(self, target: _Target) -> Balancer:
         config = self._configs.get(target.service.lower(), self._config)
@@ -155,9 +166,13 @@ class _Following:
     def __init__(self, access: AgentAccess, follow: Follow) -> None:
         self.balancers: Mapping[_Target, Balancer] = {}
         """It is replaced and never changed, so readers need no lock."""
+        self._released: WeakValueDictionary[_Target, Balancer] = WeakValueDictionary()
+        """Those that are not followed any more, for as long as the program refers to them."""
         self._access, self._follow = access, follow
         self._lock = threading.Lock()
         self._added = Wakeup()
+        self._tasks: dict[_Target, trio.CancelScope] = {}
+        """Cancels the task of each service; only the background thread uses this."""
         self._background: Background | None = None
 
     def add(self, target: _Target, balancer: Balancer) -> Balancer:
@@ -165,10 +180,9 @@ class _Following:
         with self._lock:
             if target not in self.balancers:
                 if len(self.balancers) >= SERVICES_MAX:
-                    raise NoInstance(
-                        f"service {target.service!r} is not followed, because {SERVICES_MAX} "
-                        f"others are. Check where these names come from"
-                    )
+                    self._release(min(self.balancers, key=lambda one: self.balancers[one].used_at))
+                balancer = self._released.pop(target, balancer)
+                balancer.on_use = None
                 self.balancers = {**self.balancers, target: balancer}
                 if self._background is None:
                     connected = partial(self._access.keep_connected, self._run, self._report)
@@ -183,15 +197,43 @@ class _Following:
         if background is not None:
             background.stop()
 
+    def _release(self, target: _Target) -> None:
+        """Stop following a service until its balancer is used again; the caller has the lock."""
+        balancer = self._released[target] = self.balancers[target]
+        self.balancers = {key: one for key, one in self.balancers.items() if key != target}
+        balancer.update(())  # this closes its connections
+        balancer.on_use = partial(self.add, target, balancer)
+        if self._background is not None:
+            self._background.call_soon(partial(self._end_task, target))
+
+    def _end_task(self, target: _Target) -> None:
+        if (scope := self._tasks.pop(target, None)) is not None:
+            scope.cancel()
+        self._added.wake()  # it may have been added again meanwhile
+
+    def _release_idle(self) -> None:
+        """Release unused names without instances. Other lists are kept for an outage."""
+        with self._lock:
+            for target, balancer in self.balancers.items():
+                if not balancer.endpoints and time.monotonic() > balancer.used_at + IDLE_SECONDS:
+                    self._release(target)
+
     async def _run(self, client: catalog.Catalog) -> None:
-        followed = 0
+        async def follow(balancer: Balancer, scope: trio.CancelScope) -> None:
+            with scope:
+                work = partial(self._follow, client, balancer)
+                await keep_trying(work, partial(_report, balancer))
+
+        tasks = self._tasks = {}
         async with trio.open_nursery() as nursery:
             while True:
-                for balancer in list(self.balancers.values())[followed:]:
-                    work = partial(self._follow, client, balancer)
-                    nursery.start_soon(keep_trying, work, partial(_report, balancer))
-                    followed += 1
-                await self._added.wait()
+                self._release_idle()
+                for target, balancer in self.balancers.items():
+                    if target not in tasks:
+                        tasks[target] = trio.CancelScope()
+                        nursery.start_soon(follow, balancer, tasks[target])
+                with trio.move_on_after(IDLE_SECONDS):
+                    await self._added.wait()
 
     def _report(self, error: str) -> None:
         for balancer in self.balancers.values():
@@ -384,7 +426,7 @@ def _endpoint(instance: catalog.Instance, priority: int, distance: float) -> End
 
 def _problems(instance: catalog.Instance) -> Iterable[str]:
     if instance.service.terminating:
-        yield "it is draining"
+        yield DRAINING
     for check in instance.all_checks:
         if check.status not in (catalog.Status.PASSING, catalog.Status.WARNING):
             output = " ".join((check.output or check.notes).split())[:120]

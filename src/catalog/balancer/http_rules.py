@@ -30,12 +30,16 @@ class Exchange(Pick):
         headers: Mapping[str, str | bytes],
         *,
         in_memory: bool,
+        timeout: float | None,
     ) -> None:
-        """Begin a request; `in_memory` is true if its body can be sent again."""
+        """Begin a request; `in_memory` is true if its body can be sent again.
+
+        `timeout` is the time for which the caller would wait for a response, if it has a limit.
+        """
         self._status = 0
         """The status of the response that the caller gets; 0 until there is one."""
         name = balancer.config.key_header
-        super().__init__(balancer, (headers.get(name) or None) if name else None)
+        super().__init__(balancer, (headers.get(name) or None) if name else None, timeout)
         self._in_memory = in_memory
         self.is_repeatable = in_memory and (method in IDEMPOTENT or "Idempotency-Key" in headers)
 

@@ -76,7 +76,10 @@ class _Transport:
 
     def _begin(self, balancer: Balancer, request: Any) -> Exchange:
         in_memory = isinstance(request.stream, self.library.ByteStream)
-        return Exchange(balancer, request.method, request.headers, in_memory=in_memory)
+        timeout = request.extensions.get("timeout", {}).get("read")
+        return Exchange(
+            balancer, request.method, request.headers, in_memory=in_memory, timeout=timeout
+        )
 
     def _redirected(self, request: Any, instance: Endpoint) -> Any:
         """Return the request for an instance. `Host` and the name for TLS stay the service's."""

@@ -25,7 +25,7 @@ from random import Random
 from typing import Any, Final, Literal
 
 from attrs import define, field, frozen
-from attrs.validators import ge, gt, in_, instance_of
+from attrs.validators import ge, gt, in_, instance_of, optional
 
 from catalog.balancer.outliers import Failure, Health, OutlierDetector
 from catalog.errors import CatalogError
@@ -65,9 +65,9 @@ class BalancerConfig:
         default="least_loaded", validator=in_(("least_loaded", "round_robin"))
     )
     """Under both policies the instances take turns by their weights. With `least_loaded` a request
-    goes to a second, random instance of the same weight if that has fewer requests in flight or is
-    much faster (Mitzenmacher, "The power of two choices in randomized load balancing", 2001).
-    A request with a key uses consistent hashing instead."""
+    goes to a second, random instance if that has fewer requests in flight for its weight, or has
+    the same weight and is much faster (Mitzenmacher, "The power of two choices in randomized load
+    balancing", 2001). A request with a key uses consistent hashing instead."""
     key_header: str = ""
     """The HTTP header whose value is the key for consistent hashing."""
     tags: tuple[str, ...] = field(default=(), converter=_strings)
@@ -79,8 +79,9 @@ class BalancerConfig:
     ignores distances within a data centre."""
     other_datacenters: bool = True
     """True to use the nearest other data centre when no instance is left in this one."""
-    wait: float = field(default=5.0, validator=ge(0))
-    """The time for which a request waits while there is no instance."""
+    wait: float | None = field(default=None, validator=optional(ge(0)))
+    """The time for which a request waits while there is no instance. By default it is 5 s, or the
+    request's timeout if the last instance has just left, as it does during a reload."""
     ejection: float = field(default=1.0, validator=gt(0))
     """The time until the first probe of an instance that has failed."""
     ejection_max: float = field(default=30.0, validator=gt(0))
@@ -176,12 +177,18 @@ class _Rotation:
         self.cycle = self._bounds[-1] if choices else 1
         steps = count(round(GOLDEN_RATIO * self.cycle))
         self._step = next(step for step in steps if gcd(step, self.cycle) == 1)
-        self.by_weight: dict[int, list[_State]] = {}
-        for one in choices:
-            self.by_weight.setdefault(one.endpoint.weight, []).append(one)
+        self._places = {one: place for place, one in enumerate(choices)}
 
     def at(self, turn: int) -> _State:
         return self.choices[bisect(self._bounds, turn * self._step % self.cycle)]
+
+    def other_than(self, first: _State, random: Random) -> _State:
+        """Draw one of the other instances, by their weights."""
+        place = self._places[first]
+        start = self._bounds[place - 1] if place else 0
+        width = self._bounds[place] - start
+        drawn = random.randrange(self.cycle - width)
+        return self.choices[bisect(self._bounds, drawn if drawn < start else drawn + width)]
 
 
 class Pool:
@@ -370,7 +377,7 @@ class Pool:
         else:
             state = rotation.at(turn)
             if self.config.policy == "least_loaded":
-                state = self._better_of_two(state, rotation.by_weight[state.endpoint.weight], now)
+                state = self._better_of_two(state, rotation, now)
         state.requests += 1
         state.in_flight += 1
         is_probe = state.health.ejected is not None and state.health.probe_at <= now
@@ -378,20 +385,26 @@ class Pool:
             state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
         return Attempt(state.endpoint, now, is_probe, state, has_key=key is not None)
 
-    def _better_of_two(self, first: _State, peers: Sequence[_State], now: float) -> _State:
-        """Return the instance whose turn it is, or a less loaded one among its peers."""
-        if len(peers) == 1 or first.health.ejected:  # its old latency must not prevent a probe
+    def _better_of_two(self, first: _State, rotation: _Rotation, now: float) -> _State:
+        """Return the instance whose turn it is, or another one that is less loaded for its weight.
+
+        Envoy divides each weight by the requests in flight. That gives an idle canary many times
+        its share of a busy service. So here a request moves only if the second instance, with this
+        request, has no more load for its weight than the first one has without it.
+        """
+        if len(rotation.choices) == 1 or first.health.ejected:  # nothing must prevent a probe
             return first
-        second = peers[self._random.randrange(len(peers) - 1)]
-        second = peers[-1] if second is first else second
+        second = rotation.other_than(first, self._random)
         if second.error_rate > first.error_rate + ERROR_WEIGHT / 2:
             return first  # an instance that fails at once has few requests in flight
-        first_cost, second_cost = 1.0 + first.in_flight, 1.0 + second.in_flight
+        ratio = second.endpoint.weight / first.endpoint.weight
         fast, slow = sorted((first.latency, second.latency))
         comparable = now - min(first.measured_at, second.measured_at) < LATENCY_SECONDS
-        if comparable and slow > SLOW_FACTOR * fast:
-            first_cost, second_cost = first_cost * first.latency, second_cost * second.latency
-        return second if second_cost < first_cost else first
+        # Latencies count only between equal weights, so a canary gets its share while it keeps up.
+        if ratio == 1 and comparable and slow > SLOW_FACTOR * fast:
+            cost = (1 + second.in_flight) * second.latency
+            return second if cost < (1 + first.in_flight) * first.latency else first
+        return second if second.in_flight + 1 <= first.in_flight * ratio else first
 
     def _refill(self, now: float, deposit: float) -> None:
         """Update the retry budget, which is a token bucket."""

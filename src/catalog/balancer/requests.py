@@ -136,7 +136,13 @@ class Adapter(HTTPAdapter):
                 request.headers.pop("Proxy-Authorization", None)  # a redirect adds its password
             options["proxies"] = {"all": proxy} if proxy else {}
             in_memory = isinstance(request.body, bytes | str | None)
-            exchange = Exchange(balancer, str(request.method), request.headers, in_memory=in_memory)
+            exchange = Exchange(
+                balancer,
+                str(request.method),
+                request.headers,
+                in_memory=in_memory,
+                timeout=_read_seconds(options.get("timeout")),
+            )
             while True:
                 with exchange as instance:
                     redirected = _ToInstance(request, balancer, instance)
@@ -210,3 +216,9 @@ class Adapter(HTTPAdapter):
 
 
 __all__ = ["Adapter"]
+
+
+def _read_seconds(timeout: Any) -> float | None:
+    """Return the time for a response, from a number, a pair or a `Timeout` of urllib3."""
+    seconds = timeout[1] if isinstance(timeout, tuple) else timeout
+    return seconds if isinstance(seconds, int | float) else None

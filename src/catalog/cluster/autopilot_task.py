@@ -400,7 +400,7 @@ class Autopilot:
         datacenter = self._agents.me.metadata.datacenter
         return {
             name: known
-            for name, known in self._agents.known.items()
+            for name, known in self._agents.present.items()
             if known.server and known.metadata.datacenter == datacenter
         }
 

@@ -197,7 +197,7 @@ def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
     saved = [pair for pair in state.founders.items() if pair[0] not in agents.known]
     known = [
         (name, format_address(one.address))
-        for name, one in agents.known.items()
+        for name, one in agents.present.items()
         if one.metadata.expect == 1 and name != state.name
     ]
     return dict([*known, *saved][:SERVERS_MAX])

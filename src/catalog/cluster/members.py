@@ -1,6 +1,6 @@
 """The agents that this one knows: the members of the gossip pool with their metadata.
 
-They are decoded once for each change, because every request uses them. Members with invalid
+Each one is decoded only when it changes, because every request uses them. Members with invalid
 metadata are ignored and logged.
 """
 
@@ -14,6 +14,7 @@ import trio
 
 import rumor
 from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
+from catalog.cluster.requests import MemberHealth
 from catalog.errors import ProtocolError
 from catalog.rpc.identity import ClusterIdentity
 from quorumkit.addresses import Address
@@ -35,6 +36,7 @@ class KnownAgents:
         """The members that were decoded last."""
         self._gossip = gossip
         self._known: dict[str, KnownAgent] = {}
+        self._present: dict[str, KnownAgent] = {}
         self._servers: dict[str, Address] = {}
         self._invalid: dict[str, int] = {}
         """Members with invalid metadata, with the incarnation that was logged."""
@@ -48,6 +50,11 @@ class KnownAgents:
         return MappingProxyType(self._known)
 
     @property
+    def present(self) -> Mapping[str, KnownAgent]:
+        """All servers, and the other agents that have not left. Thousands may have, in a day."""
+        return MappingProxyType(self._present)
+
+    @property
     def servers(self) -> Mapping[str, Address]:
         """The live servers of this agent's Raft cluster, with their addresses."""
         return MappingProxyType(self._servers)
@@ -57,7 +64,7 @@ class KnownAgents:
         """The addresses of the other living servers that take part in Raft."""
         return [
             one.address
-            for name, one in self._known.items()
+            for name, one in self._present.items()
             if name in self._servers and one.metadata.agreed and name != self._gossip.name
         ]
 
@@ -96,34 +103,45 @@ class KnownAgents:
         """Update the agents from gossip now."""
         if self._members is self._gossip.members:
             return
-        self._members = self._gossip.members
-        known, invalid = {}, {}
-        for name, member in sorted(self._members.items()):
-            try:
-                metadata = AgentMetadata.from_meta(member.meta)
-            except ProtocolError as error:
-                if self._invalid.get(name) != member.incarnation:
-                    log.warning("ignoring member %r: %s", name, error)
-                invalid[name] = member.incarnation
-                continue
-            known[name] = KnownAgent(name, member.address, MEMBER_HEALTH[member.health], metadata)
-        self._invalid = invalid
-        if known != self._known:
-            self._known = known
-            for cluster_id in sorted({one.metadata.cluster_id for one in known.values()}):
+        before, self._members = self._members, self._gossip.members
+        changed = {name: one for name, one in self._members.items() if before.get(name) is not one}
+        news = {name: self._decode(one) for name, one in changed.items()}
+        if len(before) + sum(name not in before for name in changed) > len(self._members):
+            for name in before.keys() - self._members.keys():  # gossip has forgotten it
+                news[name] = None
+                self._invalid.pop(name, None)
+        news = {name: one for name, one in news.items() if one != self._known.get(name)}
+        if news:
+            self._known = _updated(self._known, news)
+            present = {
+                name: one if one and _is_present(one) else None for name, one in news.items()
+            }
+            self._present = _updated(self._present, present)
+            for cluster_id in sorted({one.metadata.cluster_id for one in news.values() if one}):
                 self.identity.learn(cluster_id)
             self._sort_out()
+
+    def _decode(self, member: rumor.Member) -> KnownAgent | None:
+        """Return a member as an agent; `None` if its metadata is invalid."""
+        try:
+            metadata = AgentMetadata.from_meta(member.meta)
+        except ProtocolError as error:
+            if self._invalid.get(member.name) != member.incarnation:
+                log.warning("ignoring member %r: %s", member.name, error)
+            self._invalid[member.name] = member.incarnation
+            return None
+        return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
 
     def _sort_out(self) -> None:
         """Tell this cluster from others, after the members or the identity have changed."""
         if self.identity.id:  # old servers stay in the pool, so that they hear of a recovery
             self._gossip.set_cluster_id(split_id(self.identity.id)[0])
-        living = [one for one in self._known.values() if one.server and one.alive]
+        living = [one for one in self._present.values() if one.server and one.alive]
         # Until gossip notices that a server has failed, another agent may have its address. If that
         # one forwards requests itself, they would go round in circles.
         forwarding = {
             one.address: one.name
-            for one in self._known.values()
+            for one in self._present.values()
             if one.alive and not one.metadata.agreed
         }
         self._servers = {
@@ -134,3 +152,21 @@ class KnownAgents:
         self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
         self._wakeup.set()
         self._wakeup = trio.Event()
+
+
+def _is_present(agent: KnownAgent) -> bool:
+    return agent.server or agent.health is not MemberHealth.LEFT
+
+
+def _updated(
+    agents: dict[str, KnownAgent], news: Mapping[str, KnownAgent | None]
+) -> dict[str, KnownAgent]:
+    """Return a sorted copy with some agents replaced, added or, for `None`, removed."""
+    updated = agents.copy()
+    for name, agent in news.items():
+        if agent is None:
+            updated.pop(name, None)
+        else:
+            updated[name] = agent
+    has_new_names = any(agent and name not in agents for name, agent in news.items())
+    return dict(sorted(updated.items())) if has_new_names else updated

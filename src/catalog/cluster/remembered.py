@@ -92,7 +92,7 @@ class RememberedMembers:
         """Prefer servers, living members, and those chosen before, so that writes are rare."""
         others = [
             one
-            for one in agents.known.values()
+            for one in agents.present.values()
             if one.name != self._config.name and one.health is not MemberHealth.LEFT
         ]
         others.sort(key=lambda one: (not one.server, not one.alive, one.name not in self.addresses))

@@ -177,7 +177,7 @@ class RunningNode(BaseNode):
             return DirectWanRoute(pool, pool.network.connections, config.hold, self.random)
         return IndirectWanRoute(
             self._network.connections,
-            lambda: self.agents.known,
+            lambda: self.agents.present,
             datacenter=config.datacenter,
             hold=config.hold,
             random=self.random,

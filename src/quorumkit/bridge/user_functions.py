@@ -79,12 +79,17 @@ async def _outcome_of(function: Callable[[], Any]) -> Maybe[Any]:
         return Error(error)
 
 
+def is_async(function: Callable[..., Any]) -> bool:
+    """Return whether a function is defined with `async def`, also behind a decorator."""
+    return any(map(iscoroutinefunction, (function, unwrap(function), type(function).__call__)))
+
+
 def in_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
     """See `Adapt`. A thread cannot be cancelled, so trio stops waiting for it instead.
 
     A program without an event loop has no place for an async function, so trio runs that itself.
     """
-    if iscoroutinefunction(unwrap(function)):
+    if is_async(function):
         return function
 
     @wraps(function)

@@ -21,8 +21,10 @@ are ignored.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Container, Iterator, Mapping
 from hashlib import blake2b
+from itertools import islice
 from random import Random
 from types import MappingProxyType
 from typing import assert_never
@@ -42,6 +44,9 @@ from rumor.core.messages import (
 
 LIVE = (Health.ALIVE, Health.SUSPECT)
 """A suspect is a member like any other until it is declared dead."""
+
+CHANGES_KEPT = 256
+"""The latest changes whose names are known, so that a copy of the list is updated cheaply."""
 
 
 def supersedes(incarnation: Incarnation, health: Health, *, held: Peer | Version) -> bool:
@@ -89,6 +94,7 @@ class Members:
         self.view: Mapping[Name, Peer] = MappingProxyType(self._peers)
         self.changes = 0
         """The number of changes of any record."""
+        self._changed: deque[Name] = deque(maxlen=CHANGES_KEPT)
         self._hash_sum = 0
         self._hashed: dict[Name, Peer | None] = {}  # changed records, as they are in _hash_sum
         self.put(me, 0.0)
@@ -139,10 +145,18 @@ class Members:
         self._hashed.clear()
         return self._hash_sum
 
+    def changed_since(self, changes: int) -> list[Name] | None:
+        """Return whose records have changed since `changes` had a value; ``None``: too many."""
+        count = self.changes - changes
+        if count > len(self._changed):
+            return None
+        return list(islice(reversed(self._changed), count))[::-1]
+
     def put(self, peer: Peer, now: float) -> None:
         """Add or replace a record. The caller has checked :func:`supersedes`."""
         name = peer.name
         self.changes += 1
+        self._changed.append(name)
         self._hashed.setdefault(name, self._peers.get(name))
         self._peers[name] = peer
         self._died.pop(name, None)
@@ -159,6 +173,7 @@ class Members:
         """Remove the record of another member and return it."""
         assert name != self.me
         self.changes += 1
+        self._changed.append(name)
         self._hashed.setdefault(name, self._peers[name])
         self._remove_live(name)
         self._died.pop(name, None)

@@ -246,6 +246,10 @@ class Swim:
         """The number of changes of the member list."""
         return self._state.members.changes
 
+    def changed_since(self, changes: int) -> list[Name] | None:
+        """Return whose records have changed since `changes` had a value; ``None``: too many."""
+        return self._state.members.changed_since(changes)
+
     @property
     def user_events(self) -> tuple[UserEvent, ...]:
         """The user events that are remembered, in the order of their keys."""

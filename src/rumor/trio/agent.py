@@ -57,8 +57,14 @@ class Agent(Driver):
         """All members that are known now: this one, and the failed and departed, too."""
         changes, members = self._members
         if changes != self._swim.changes:
-            peers = self._swim.members.items()
-            members = MappingProxyType({name: member_of(peer) for name, peer in peers})
+            peers, changed = self._swim.members, self._swim.changed_since(changes)
+            updated = {} if changed is None else members.copy()
+            for name in peers if changed is None else changed:
+                if name in peers:
+                    updated[name] = member_of(peers[name])
+                else:
+                    updated.pop(name, None)
+            members = MappingProxyType(updated)
             self._members = self._swim.changes, members
         return members
 

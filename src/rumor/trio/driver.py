@@ -7,9 +7,10 @@ after a pause of the process, queued acks are handled before timeouts.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from itertools import count
+from types import MappingProxyType
 
 import trio
 
@@ -99,7 +100,7 @@ class Driver:
         if keyring is not None:
             self._keys = ClusterKeys(keyring, self._ask_keys, self.living, self._failed)
         self._replies: dict[int, Reply] = {}
-        self._members: tuple[int, Mapping[Name, Member]] = (-1, {})
+        self._members: tuple[int, MappingProxyType[Name, Member]] = (-1, MappingProxyType({}))
         self._closed = False
 
     @property

@@ -1,10 +1,11 @@
 """Balancers follow the registry, and `pick` serves any protocol."""
 
+import asyncio
 import os
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from uuid import uuid4
 
 import pytest
@@ -327,3 +328,55 @@ def test_the_variables_of_the_command_line_are_the_defaults(monkeypatch, tmp_pat
     access = AgentAccess(None, None, None)
     assert Trust(files["tls_ca"], files["tls_cert"], files["tls_key"]) == access.trust
     assert ("secret", "other") == (access.token, AgentAccess(None, None, "other").token)
+
+
+@pytest.mark.parametrize(
+    ("after", "waits"), [([], True), (["it is draining"], True), (["it has crashed"], False)]
+)
+def test_a_request_waits_for_a_reload_as_long_as_its_caller_would(monkeypatch, after, waits):
+    """The only instance is back after the usual wait is over."""
+    monkeypatch.setattr("catalog.balancer.balancer.WAIT_SECONDS", 0.0)
+    balancer, instance = Balancer("web"), Endpoint("web", "10.0.0.1", 80)
+    monkeypatch.setattr("time.sleep", lambda _: balancer.update([instance]))
+    balancer.update([instance])
+    balancer.update(evolve(instance, problem=problem) for problem in after)
+
+    with nullcontext() if waits else pytest.raises(NoInstance), balancer.pick(timeout=PATIENCE):
+        pass
+
+
+def test_a_service_that_is_no_longer_used_makes_room_until_it_is_used_again(agent, monkeypatch):
+    monkeypatch.setattr("catalog.balancer.discovery.SERVICES_MAX", 2)
+    followed = set()
+
+    async def follow(_client, balancer):
+        followed.add(balancer.service)
+        balancer.update([Endpoint("one", "10.0.0.1", 80)])
+        try:
+            await trio.sleep_forever()
+        finally:
+            followed.discard(balancer.service)
+
+    with Balancers(agent.address, config=PATIENT, follow=follow) as balancers:
+        first, _, _ = balancers["a"], balancers["b"], balancers["c"]
+        wait_until(lambda: followed == {"b", "c"})
+        with first.pick():
+            wait_until(lambda: followed == {"a", "c"})
+        assert balancers["a"] is first
+
+
+def test_follow_runs_in_the_asyncio_loop_of_its_user_or_in_a_thread(agent):
+    async def in_loop(client, balancer):
+        await asyncio.sleep(0)
+        balancer.update([Endpoint((await client.info())["name"], "10.0.0.1", 80)])
+
+    def in_thread(client, balancer):
+        balancer.update([Endpoint(client.info()["name"], "10.0.0.1", 80)])
+
+    async def pick(balancers):
+        async with balancers["web"].pick() as instance:
+            return instance.name
+
+    for follow in (in_loop, in_thread):
+        with Balancers(agent.address, config=PATIENT, follow=follow) as balancers:
+            assert asyncio.run(pick(balancers)) == agent.name

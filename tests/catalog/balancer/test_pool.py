@@ -117,12 +117,17 @@ def test_errors_of_the_only_near_instance_bring_the_reserve_into_use():
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("latency", [0.005, 0.025, 0.5])
-def test_a_canary_gets_its_share_at_any_speed(policy, latency):
+def test_a_canary_gets_its_share_unless_requests_pile_up_there(policy, latency):
     """It has a tenth of the weight."""
     pool = weighted([3, 3, 3, 1], policy=policy)
     names = answer(pool, 2000, {}, latency=lambda name: latency if name == "3" else 0.05)
 
-    assert 200 == pytest.approx(names["3"], abs=2)
+    if policy == "round_robin" or latency < 0.01:
+        assert 200 == pytest.approx(names["3"], abs=2)
+    elif latency < 0.05:
+        assert 180 <= names["3"] <= 200
+    else:
+        assert 20 <= names["3"] <= 100
 
 
 @pytest.mark.parametrize("policy", POLICIES)
@@ -411,3 +416,26 @@ def test_an_outage_causes_only_the_retries_of_the_budget():
 
     assert 200 <= retries <= 210
     assert "the retry budget is used up" == attempts[-1]
+
+
+@pytest.mark.parametrize("weights", [[1, 2, 4], [4, 2, 1], [99, 1]])
+def test_the_queue_of_a_slow_instance_stays_short_whatever_the_weights_are(weights):
+    """The first instance answers nothing, and the others answer at once."""
+    pool = weighted(weights)
+    for _ in range(2000):
+        attempt = pool.start(now=0.0)
+        if attempt.endpoint.name != "0":
+            pool.finish(attempt, now=0.0)
+
+    assert 0 < pool.statistics()[0].in_flight <= weights[0] / min(weights) + 1
+
+
+def test_an_idle_canary_of_a_busy_service_gets_no_more_than_its_share():
+    pool = weighted([19, 1])
+    under_way = []
+    for _ in range(2000):
+        under_way.append(pool.start(now=0.0))
+        if len(under_way) > 10:
+            pool.finish(under_way.pop(0), now=0.0)
+
+    assert 50 < pool.statistics()[1].requests <= 101

@@ -100,7 +100,7 @@ from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import Consistency, Request
 from catalog.store.command import Applied, Refusal
-from catalog.store.leases import RenewRow
+from catalog.store.leases import RenewRow, RenewRows
 from catalog.store.query import Reply
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 from catalog.store.write import Write
@@ -127,6 +127,7 @@ HEALTH = ServerHealth("s", "h:1", "alive", True, True, False, True, 1.0, None, 7
 EXAMPLES = [
     (Write(PutKey("k", b"v", cas=3)), Applied(4, Refusal.CONFLICT, "no")),
     (RenewRow("sessions", "s"), True),
+    (RenewRows("client", {"workers": {"w1": 1}}), (1,)),
     (RenewSession("s"), SESSION),
     (RenewSession("s"), None),
     (

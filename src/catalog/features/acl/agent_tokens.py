@@ -38,6 +38,7 @@ class AgentTokens:
         """The token for a server's own work, if there is no other."""
         remedy = "delete it, and set the tokens again"
         self._file = SavedFile(directory, FILE, dict[str, str], remedy)
+        self._saving = trio.Lock()
         self._saved = (self._file.load() or {}) if config.enabled else {}
         if config.enabled and self.default:
             log.warning(
@@ -77,7 +78,8 @@ class AgentTokens:
             log.warning("this agent has no data_dir: its tokens are lost when it stops")
             return
         try:
-            await trio.to_thread.run_sync(self._file.save, dict(self._saved))
+            async with self._saving:  # or an older set of tokens could replace a newer one
+                await trio.to_thread.run_sync(self._file.save, dict(self._saved))
         except OSError as error:
             raise CatalogError(
                 f"{self._file} cannot be written: {error}. The token is in use until this agent "

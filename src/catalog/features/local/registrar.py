@@ -60,7 +60,7 @@ class Registrar(Registrations):
             interval=interval,
             random=node.random,
             files=open_registration_files(config),
-            agents=lambda: sum(one.alive for one in node.agents.known.values()),
+            agents=lambda: sum(one.alive for one in node.agents.present.values()),
             publisher=None if publishing is None else publishing.publisher_for,
             maintenance=maintenance,
         )

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -58,8 +59,8 @@ class Reconciler(Part):
 
     async def _reconcile(self) -> float:
         await self._server.barrier()
-        members = self._members()
         nodes = {view.node.name: view for view in self._server.db[SERVICE_TABLE].nodes()}
+        members = self._members(nodes)
         if not self._server.knows_all_members and self._server.db.replaced_at > self._first_index:
             # The health in a backup proves nothing: a node is critical until gossip knows it.
             for name, view in nodes.items():
@@ -77,10 +78,12 @@ class Reconciler(Part):
                 log.info("reconciliation: %s", applied.detail)
         return self._interval
 
-    def _members(self) -> dict[str, MemberView]:
+    def _members(self, nodes: Iterable[str]) -> dict[str, MemberView]:
+        """Return the members, except those that have left and whose node is already removed."""
         members = {}
-        for name, known in self._agents.known.items():
-            if self._agents.is_foreign(known):
+        for name in sorted({*self._agents.present, *nodes}):
+            known = self._agents.known.get(name)
+            if known is None or self._agents.is_foreign(known):
                 continue
             try:
                 members[name] = MemberView(node_of(known), known.health, known.address[1])

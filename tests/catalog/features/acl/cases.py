@@ -107,7 +107,7 @@ from catalog.features.sessions.table import (
 from catalog.features.sessions.values import SessionRecord
 from catalog.rpc.request import Request
 from catalog.store.command import Command
-from catalog.store.leases import RenewRow
+from catalog.store.leases import RenewRow, RenewRows
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from catalog.watch.requests import Tables, Watch, WatchMany
@@ -214,7 +214,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
     "node:write:n1": [Maintain(), RegisterLocalCheck(TtlCheck(600, id="node"))],
     "node:write:node-x": [UpdateCoordinate(PLACE)],
     "session:write:node-x": [RenewSession(ID)],
-    "feature:write:sessions": [RenewRow("sessions", ID)],
+    "feature:write:sessions": [RenewRow("sessions", ID), RenewRows("c", {"sessions": {ID: 1}})],
     "agent:read:n1": [Metrics(), InspectAgent()],
     "agent:write:n1": [Leave(), Reload(), JoinGossip(("127.0.0.1:1",)),
                        SetAgentToken(AgentToken.REPLICATION, "x")],

@@ -1,0 +1,24 @@
+"""The work for an event of gossip does not grow with the members that have left."""
+
+from catalog import Feature
+from catalog.cluster.metadata import AgentMetadata
+from catalog.testing import open_cluster
+from rumor.trio import agent
+
+
+async def test_a_join_decodes_nothing_of_the_members_that_have_left(autojump_clock, monkeypatch):
+    decoded, from_meta, member_of = [], AgentMetadata.from_meta, agent.member_of
+    monkeypatch.setattr(AgentMetadata, "from_meta", lambda one: decoded.append(1) or from_meta(one))
+    monkeypatch.setattr(agent, "member_of", lambda one: decoded.append(1) or member_of(one))
+    async with open_cluster(Feature("pool"), servers=1, clients=0) as cluster:
+        counts = []
+        for number in range(12):
+            decoded.clear()
+            await (await cluster.start(f"c{number}")).leave()
+            await cluster.crash(f"c{number}")
+            counts.append(len(decoded))
+        agents = cluster.nodes["s1"].agents
+
+        assert list(agents.known) == sorted(["s1", *(f"c{number}" for number in range(12))])
+        assert list(agents.present) == ["s1"]
+        assert max(counts[-3:]) <= max(counts[:3]) + 2

@@ -1,0 +1,21 @@
+"""The tokens that an agent saves for its own work."""
+
+import trio
+
+from catalog import AccessConfig
+from catalog.features.acl import AgentToken, SetAgentToken
+from catalog.features.acl.agent_tokens import AgentTokens
+
+PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS
+
+
+async def test_tokens_that_are_set_together_are_all_saved(tmp_path):
+    config = AccessConfig(enabled=True)
+    tokens = AgentTokens(config, tmp_path, server=False)
+    for secret in "abcde":
+        async with trio.open_nursery() as nursery:
+            for purpose in PURPOSES:
+                nursery.start_soon(tokens.set, SetAgentToken(purpose, secret))
+
+        restarted = AgentTokens(config, tmp_path, server=False)
+        assert [restarted.get(one) for one in PURPOSES] == [secret] * 3
