@@ -93,29 +93,45 @@ with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PRO
 
 
 @pytest.mark.long
-def test_a_lease_ends_in_a_quiet_cluster():
-    """Its backend goes with it, and the other trigger ends the lease of a removed backend."""
-    program = """
-import trio.testing
-from backends import *
-from catalog.testing import open_cluster
-from leases import *
+def test_a_member_gets_shards_and_is_reported_and_probed():
+    """The shards move to it from a member that leaves. Its address leads nowhere."""
+    examples = blocks(PAGE, "example")
+    program = f"""
+import asyncio, builtins, sys
+import catalog
+from shards import *
+from catalog import Query
+lines = asyncio.Queue()
+print = lambda *words: lines.put_nowait(" ".join(map(str, words)))
+{examples["subscribe"]}
+{examples["leader"]}
+async def wait_for(*expected):
+    missing = set(expected)
+    while missing:
+        missing.discard(await lines.get())
 
 async def main():
-    async with open_cluster(PROXY, LEASING, servers=1) as cluster:
-        node = await cluster.leader()
-        for name, seconds in ("a", 5), ("b", 60), ("c", 60):
-            await node.do(Add(Backend(name, "shop", "10.0.1.1", 8000)))
-            await node.do(Grant(Lease(name, seconds)))
-        await node.do(Remove("c"))
-        await trio.sleep(7)
-        print(*[backend.name for backend in await node.read(Backends("shop"))])
-        print(*[lease.backend for lease in node.server.db[LEASES].all()])
+    config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+    async with catalog.aio.open_node(config, DIRECTORY, PROBES) as node:
+        async with node.keep(MEMBERS, Member("a", "127.0.0.1:1")):
+            reporting = asyncio.create_task(report(node))
+            await wait_for("all: ['a']", "a does not answer")
+            member = await asyncio.create_subprocess_exec(
+                sys.executable, "member.py", node.address, "b", stdout=asyncio.subprocess.PIPE
+            )
+            first = eval(await member.stdout.readline())
+        await wait_for("added b", "removed a")
+        while len(eval(await member.stdout.readline())) < 16:
+            pass
+        member.kill()
+        await member.communicate()
+        reporting.cancel()
+    builtins.print(0 < len(first) < 16)
 
-trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+asyncio.run(main())
 """
 
-    assert "b\nb\n" == run("-c", program)
+    assert "True\n" == run("-c", program)
 
 
 @pytest.mark.long

@@ -44,7 +44,10 @@ spec:
       labels: {app: catalog-server}
     spec:
       enableServiceLinks: false
-      securityContext: {runAsNonRoot: true, fsGroup: 10001}
+      securityContext:             # with that of the container, it meets the profile `restricted`
+        runAsNonRoot: true
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -54,6 +57,9 @@ spec:
       containers:
         - name: catalog
           image: catalog:local
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           args:
             - agent
             - --server

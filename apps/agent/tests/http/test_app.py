@@ -305,3 +305,15 @@ async def test_the_probe_of_the_kubernetes_manifest_is_the_servers_readiness(web
     monkeypatch.setattr("quorum.core.extensions.readiness.vote_counts", lambda _state: False)
     response = await web.get("status/ready")
     assert (503, "its vote does not count yet") == (response.status_code, response.json()["Why"])
+
+
+def test_the_kubernetes_manifest_has_what_the_profile_restricted_requires():
+    """See https://kubernetes.io/docs/concepts/security/pod-security-standards/."""
+    manifest = (Path(__file__).parents[2] / "deploy" / "kubernetes.yaml").read_text()
+    assert {
+        "runAsNonRoot: true",
+        "seccompProfile: {type: RuntimeDefault}",
+        "allowPrivilegeEscalation: false",
+        "capabilities: {drop: [ALL]}",
+    } <= set(map(str.strip, manifest.splitlines()))
+    assert not [word for word in ("hostPath", "hostPort", "hostNetwork") if word in manifest]

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack, suppress
+
+import httpx
 import pytest
 from playwright.sync_api import expect
 
-from benchmarks.browser import CHROMIUM, NO_CHROMIUM, PATIENCE_SECONDS, open_browser, open_servers
+from benchmarks.browser import (
+    CHROMIUM,
+    NO_CHROMIUM,
+    PATIENCE_SECONDS,
+    PageAgent,
+    open_browser,
+    open_servers,
+)
+from catalog import AgentConfig, blocking
+from examples.gpus import GPUS, WORKERS, Claim, Worker
+from tests.catalog.balancer.conftest import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)]
 expect.set_options(timeout=PATIENCE_SECONDS * 1000)
@@ -137,3 +150,33 @@ def test_the_page_shows_what_the_token_may_read(visit, server):
         page.get_by_label("Access token").fill(secret)
         page.keyboard.press("Enter")
         expect(page.locator("#app")).to_contain_text(result)
+
+
+def test_the_rows_of_a_custom_registry_are_live(visit, tmp_path):
+    """Its server has none of the standard features, and the agent has none of its classes."""
+    config = AgentConfig(
+        "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"
+    )
+    with blocking.open_node(config, GPUS) as node, ExitStack() as stack:
+        agent = PageAgent(tmp_path, "c1", f'join = ["{node.address}"]\n')
+        stack.callback(agent.api.close)
+        stack.callback(agent.kill)
+        wait_until(lambda: _answers(agent))
+        stack.enter_context(node.keep(WORKERS, Worker("<b>w1</b>", "h100")))
+        page = visit(agent, "tables", token="")
+        page.get_by_role("link", name="workers").click()
+        rows = panel(page, "Rows")
+        expect(rows).to_contain_text("<b>w1</b>")
+
+        with node.keep(WORKERS, Worker("w2", "a100")):
+            node.do(Claim("a100", "training"))
+            expect(rows).to_contain_text("training")
+            page.get_by_label("Where").fill("free=h100")
+            page.get_by_label("Where").press("Enter")
+            expect(rows).to_contain_text("1 row")
+        assert agent.api.get("tables/workers (holders)").status_code == 404
+
+
+def _answers(agent):
+    with suppress(httpx.TransportError):
+        return agent.api.get("tables").is_success

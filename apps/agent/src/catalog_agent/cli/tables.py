@@ -6,13 +6,11 @@ of their fields. It reads them as a subscriber does, with the same permissions.
 
 from __future__ import annotations
 
-import base64
 import json
 import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import count
-from math import isfinite
 from typing import Any, Final
 
 from attrs import asdict, evolve
@@ -26,6 +24,7 @@ from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Count
 from catalog_agent.exit_status import USAGE, Failure
+from catalog_agent.table_rows import for_json
 
 CELL_LENGTH_MAX: Final = 60
 """Longer values are cut, except with `--json`."""
@@ -83,7 +82,7 @@ async def _updates(client: catalog.Catalog, start: Watch) -> AsyncGenerator[dict
     request, source = start, None
     while True:
         update = await _ask(client, request)
-        delta, items = update.delta, _for_json(update.delta.items.decoded(PLAIN))
+        delta, items = update.delta, for_json(update.delta.items.decoded(PLAIN))
         if delta.since is None:
             source = update.epoch, update.permissions
             yield {"kind": "view", "index": delta.index, "rows": items}
@@ -138,22 +137,3 @@ def _cell(value: object) -> str:
     if len(text) > CELL_LENGTH_MAX:
         text = f"{text[: CELL_LENGTH_MAX - 3]}..."
     return CONTROL.sub("?", text)
-
-
-def _for_json(value: Any) -> Any:
-    """Convert the types of CBOR that JSON lacks: bytes become Base64, and the others texts."""
-    match value:
-        case float() if not isfinite(value):
-            return str(value)
-        case None | bool() | int() | float() | str():
-            return value
-        case bytes():
-            return base64.b64encode(value).decode()
-        case Mapping():
-            return {str(_for_json(key)): _for_json(one) for key, one in value.items()}
-        case set() | frozenset():
-            return sorted(map(_for_json, value), key=str)
-        case Sequence():
-            return [_for_json(one) for one in value]
-        case _:
-            return str(value)

@@ -38,6 +38,7 @@ from catalog_agent.http import (
     session,
     snapshot,
     status,
+    tables,
     txn,
 )
 from catalog_agent.http.endpoint import Handler, HttpRequest, Site
@@ -183,6 +184,8 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "history/instances": {"GET": monitoring.instances_at},
     "instances": {"GET": monitoring.instances},
     "locks": {"GET": monitoring.locks},
+    "tables": {"GET": tables.tables},
+    "tables/{name:path}": {"GET": tables.rows},
     # Features that do not exist here.
     "agent/connect/{rest:path}": dict.fromkeys(("GET", "POST"), disabled.connect),
     "connect/{rest:path}": dict.fromkeys(("GET", "PUT", "POST", "DELETE"), disabled.connect),

@@ -4,7 +4,7 @@ app.js       the frame: navigation, token, and the notice about outdated data
 api.js       requests, and blocking queries that reconnect
 causes.js    relates problems and events to their causes
 parts.js     small components that several views use
-cluster.js, map.js, services.js, history.js, keys.js, editor.js    the views
+cluster.js, map.js, services.js, history.js, keys.js, editor.js, tables.js    the views
 vendor/      Preact and htm, unchanged, with their licences
 """
 

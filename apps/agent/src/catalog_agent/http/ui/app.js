@@ -7,6 +7,7 @@ import { History } from "./history.js";
 import { Keys } from "./keys.js";
 import { count, html, link, Time } from "./parts.js";
 import { Services } from "./services.js";
+import { Tables } from "./tables.js";
 
 const { useEffect, useRef } = preactHooks;
 
@@ -15,6 +16,7 @@ const VIEWS = new Map([
   ["services", ["Services", Services]],
   ["history", ["History", History]],
   ["keys", ["Keys and locks", Keys]],
+  ["tables", ["Tables", Tables]],
 ]);
 
 function Token() {
@@ -56,7 +58,9 @@ function App() {
   const [title, View] = VIEWS.get(view) ?? VIEWS.get("cluster");
   const live = useLive("overview");
   const datacenters = useLive("catalog/datacenters", { dc: "" }, { every: 60 }).data ?? [];
-  const [overview, outdated, main] = [live.data, notice(live), useRef()];
+  // The servers of a custom registry may have only tables, and cannot give an overview.
+  const standsAlone = View === Tables && !live.data;
+  const [overview, outdated, main] = [live.data, !standsAlone && notice(live), useRef()];
   const problems = overview && faults(overview).length;
   useEffect(() => {
     document.title = `${problems ? `(${problems}) ` : ""}${title} · catalog`;
@@ -80,9 +84,9 @@ function App() {
     <div id="notice" role="alert">
       ${outdated && html`<p class="notice critical">${outdated}</p>`}
     </div>
-    <main ref=${main} tabindex="-1" class=${live.error ? "outdated" : ""}>
+    <main ref=${main} tabindex="-1" class=${live.error && !standsAlone ? "outdated" : ""}>
       ${parameters.name ? html`<h1>${parameters.name}</h1>` : html`<h1 class="unseen">${title}</h1>`}
-      ${overview && html`<${View} overview=${overview} datacenters=${datacenters} parameters=${parameters} />`}
+      ${(overview || standsAlone) && html`<${View} overview=${overview} datacenters=${datacenters} parameters=${parameters} />`}
     </main>`;
 }
 
