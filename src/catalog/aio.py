@@ -71,9 +71,11 @@ C = TypeVar("C")
 if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
     import typing_extensions
 
-    R = typing_extensions.TypeVar("R", bound=client.Registry, default=client.Registry)
+    R_co = typing_extensions.TypeVar(
+        "R_co", bound=client.Registry, default=client.Registry, covariant=True
+    )
 else:
-    R = TypeVar("R", bound=client.Registry)
+    R_co = TypeVar("R_co", bound=client.Registry, covariant=True)
 
 
 class Held(HeldFacade[AsyncioCallers]):
@@ -162,7 +164,7 @@ _keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(
 )
 
 
-class Registry(Facade[AsyncioCallers, R]):
+class Registry(Facade[AsyncioCallers, R_co]):
     """The methods of `catalog.Registry`; made by `connect_node`.
 
     They raise the same errors, and `NoServers` once the connection has ended.

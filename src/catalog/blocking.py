@@ -80,9 +80,11 @@ C = TypeVar("C")
 if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
     import typing_extensions
 
-    R = typing_extensions.TypeVar("R", bound=client.Registry, default=client.Registry)
+    R_co = typing_extensions.TypeVar(
+        "R_co", bound=client.Registry, default=client.Registry, covariant=True
+    )
 else:
-    R = TypeVar("R", bound=client.Registry)
+    R_co = TypeVar("R_co", bound=client.Registry, covariant=True)
 
 
 class Held(HeldFacade[ThreadCallers]):
@@ -171,7 +173,7 @@ _keep: Callable[..., AbstractContextManager[KeptRow[Any]]] = context(
 )
 
 
-class Registry(Facade[ThreadCallers, R]):
+class Registry(Facade[ThreadCallers, R_co]):
     """The methods of `catalog.Registry`; made by `connect_node`.
 
     They raise the same errors, and `NoServers` once the connection has ended.
