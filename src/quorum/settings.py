@@ -52,6 +52,10 @@ __all__ = ["Parts", "Settings", "load_settings"]
 PREFIX: Final = "QUORUM_"
 """The beginning of the names of the variables."""
 
+ONLY_NAME: Final = "n1"
+ONLY_ADDRESS: Final = "127.0.0.1:0"
+"""The name and the default address of a server that is a cluster by itself. Port 0 is any."""
+
 TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
 """The class for each table of the file."""
 
@@ -167,6 +171,10 @@ def load_settings(
 ) -> Settings:
     """Combine the given settings that are not None, the variables and the file, in that order.
 
+    Whether a server founds a cluster does not depend on where its settings come from. It does so if
+    it is one of the `members`, or alone if it has neither members nor a name. Any other server
+    waits until it is added.
+
     Raises:
         ConfigError: a setting is missing, unknown, or is invalid. The text names the sources,
             the setting, and what is allowed.
@@ -184,6 +192,8 @@ def load_settings(
         if name in found and not isinstance(found[name], kind):
             found[name] = make(kind, found[name], f"{source}: {name}", error=ConfigError)
     found.setdefault("cluster", default_cluster)
+    if "name" not in found and "members" not in found:
+        found |= {"name": ONLY_NAME, "members": {ONLY_NAME: found.get("listen", ONLY_ADDRESS)}}
     for name, address in parse_members(found.get("members", {})).items():
         if address == found.get("listen"):
             found.setdefault("name", name)

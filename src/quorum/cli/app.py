@@ -9,11 +9,12 @@ from contextlib import suppress
 from importlib.metadata import version
 from typing import Final
 
-from quorum.cli import backup, bench, inspect, members, recover, replace, serve
+from quorum.cli import backup, bench, inspect, members, recover, replace, serve, status
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
     "bench": (bench, "measure the rate and the latency of a replicated class"),
+    "status": (status, "show the members, the leader, their releases and their readiness"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "inspect": (inspect, "describe a data directory"),
@@ -47,7 +48,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 2
     module, _ = COMMANDS[options.command]
     try:
-        status: int = module.run(options)
+        exit_status: int = module.run(options)
         sys.stdout.flush()
     except OSError as error:
         with suppress(OSError):
@@ -55,4 +56,4 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not isinstance(error, BrokenPipeError):  # the reader has seen enough
             sys.stderr.write(f"error: {error}; the command may have taken effect\n")
         return 1
-    return status
+    return exit_status

@@ -1,6 +1,6 @@
 r"""Run one server of a replicated class until SIGTERM or SIGINT. Programs use `quorum.connect`.
 
-A cluster of one server, for development:
+A cluster of one server, for development. It has neither --name nor --members, and is called n1:
 
     quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
 
@@ -9,9 +9,10 @@ One of three servers. All of them get the same --members:
     quorum serve shop:Shop --data-dir /var/lib/shop --name ann --http 10.0.0.1:7080 \
         --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
 
-The cluster is founded when all members run. A server whose name is not in --members waits until
-`quorum members ... add` adds it. Options replace variables such as QUORUM_NAME, which replace
-the settings of the file --config.
+The cluster is founded when all members run. A server with a --name that is not in --members, or
+without --members, waits until `quorum members ... add` adds it.
+
+Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
 
 The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
 invalid arguments.
@@ -20,11 +21,10 @@ invalid arguments.
 from __future__ import annotations
 
 import logging
-import os
 import sys
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -32,14 +32,10 @@ from quorum.cli.monitoring import Monitoring
 from quorum.errors import MachineFailed, QuorumError
 from quorum.loading import load_object
 from quorum.replica.serve import serve
-from quorum.settings import PREFIX
 from quorumkit.addresses import parse_address
 from quorumkit.listeners import open_tcp_listeners
 from quorumkit.nursery import background_tasks
 from quorumkit.system import STOP_SIGNALS, switch_threads_often
-
-ONLY_NAME: Final = "n1"
-"""The default name of a server that is a cluster by itself."""
 
 
 def run(options: Namespace) -> int:
@@ -69,7 +65,7 @@ async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] 
 
 
 def _settings(options: Namespace) -> dict[str, Any]:
-    """Return the arguments of `serve`. With --listen, and members from nowhere, it is alone."""
+    """Return the arguments of `serve`."""
     names = "name", "cluster", "directory", "listen", "file"
     given = {name: getattr(options, name) for name in names}
     tls: dict[str, Any] = dict(zip(("certificate", "key", "authority"), options.tls, strict=False))
@@ -77,8 +73,6 @@ def _settings(options: Namespace) -> dict[str, Any]:
         tls["clients"] = options.tls_clients
     if options.members:  # an empty text, as from an unset variable, must found no cluster
         given["members"] = ",".join(options.members)
-    elif options.listen and not (options.file or f"{PREFIX}MEMBERS" in os.environ):
-        given["members"] = {options.name or os.getenv(f"{PREFIX}NAME", ONLY_NAME): options.listen}
     return given | {"tls": tls or None}
 
 

@@ -180,6 +180,12 @@ class TcpLinks:
         return self._address
 
     @property
+    def own_address(self) -> str | None:
+        """Where others can reach this server, by its settings; None if that is not known."""
+        given = self._addresses.get(self.id)
+        return given if given and parse_address(given)[1] else self._address
+
+    @property
     def peer_addresses(self) -> dict[NodeId, str]:
         """The known addresses (`host:port`) of other servers."""
         peers = self._peers.items()

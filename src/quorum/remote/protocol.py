@@ -16,7 +16,8 @@ Replies come in any order. The first request is `hello`; `service` lists the oth
 With it, both ends offer their versions (`quorumkit.versions`). Later releases may add values:
 
     request  [0, "hello", oldest, newest, ...]
-    result   [oldest, newest, members, the server's name, its leader, whether it has room, ...]
+    result   [oldest, newest, members, the server's name, its leader, whether it has room,
+              its release, why it is not ready, ...]
 
 A server of release 0.3 sends only the first three values. The leader is None if the server is
 behind. A client moves to the leader only if that has room, which means half of `CLIENTS_MAX`.

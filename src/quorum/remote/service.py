@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from functools import partial
+from functools import cached_property, partial
 from time import perf_counter
 from typing import Any, Final
+from zlib import crc32
 
 import cbor2
 import trio
@@ -164,7 +165,8 @@ class Service:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
                 leader = None if self._why_behind() else server.leader
                 has_room = self._clients <= client_port.CLIENTS_MAX // 2
-                return [*protocol.VERSIONS, self._members(), server.id, leader, has_room]
+                status = self._release, check(server.statistics()).why
+                return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
             case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
                 return await server.propose(envelope)
             case ["propose" | "read" as kind, bytes(header), list(calls)] if _is_batch(calls):
@@ -215,6 +217,15 @@ class Service:
         known = self._links.peer_addresses if isinstance(self._links, TcpLinks) else {}
         addresses = {name: known[name] for name in members.everyone if name in known}
         return evolve(members, addresses=(addresses | dict(members.addresses)).items()).to_bytes()
+
+    @cached_property
+    def _release(self) -> str:
+        """The version of the class, and a checksum of its types and of its commands' code."""
+        machine = self._replicated
+        if machine is None:
+            return "-"
+        checksum = crc32(repr((machine.release, sorted(machine.command_code.items()))).encode())
+        return f"{machine.version} ({checksum:08x})"
 
     @property
     def _machine(self) -> Replicated[Any]:

@@ -38,6 +38,10 @@ async def serve(
 ) -> AsyncIterator[Replica[S]]:
     """Run one server of a replicated object for as long as the `async with` block.
 
+    For development, `serve(Counter(), directory="data")` is enough: without a name and members, the
+    server is a cluster by itself, and is called `n1`. Give it `listen` to reach it from clients, or
+    to add servers later.
+
     A setting that is no argument comes from its variable (`QUORUM_NAME`, `QUORUM_DIRECTORY`,
     `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_TLS_KEY` and so on), or else from `file`.
 

@@ -129,7 +129,7 @@ class Loop:
             self.counters,
             export=self.export if host.directory else None,
         )
-        self._links = links
+        self.links = links
         self._nursery: trio.Nursery | None = None
         self._stop: Callable[[], None] | None = None
 
@@ -189,14 +189,14 @@ class Loop:
         self.announcement.set()
 
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
-        await self.supervise(lambda: self._links.run(self, task_status=task_status))
+        await self.supervise(lambda: self.links.run(self, task_status=task_status))
 
     async def _search(self) -> None:
         """Look for an existing cluster, if this server could bootstrap one."""
         statistics = self.core.statistics()
         founders = statistics.members.voters
-        if isinstance(self._links, FindsCluster) and founders and statistics.last_index == 0:
-            self.inbox.put(SearchEnded(*await self._links.find_cluster(founders) or ()))
+        if isinstance(self.links, FindsCluster) and founders and statistics.last_index == 0:
+            self.inbox.put(SearchEnded(*await self.links.find_cluster(founders) or ()))
 
     async def supervise(self, part: Callable[[], Awaitable[None]]) -> None:
         """Run a part; when it fails, the server stops."""
@@ -302,7 +302,7 @@ class Loop:
             self._learn_addresses(persist.entries)  # before messages go to new members
         if sends:  # first, so that the others' disks work while ours does (thesis 10.2.1)
             self.counters.messages_sent += len(sends)
-            self._links.send(sends)
+            self.links.send(sends)
         if persist is None:
             return ()
         self.counters.writes += 1
@@ -375,7 +375,7 @@ class Loop:
     def _learn(self, members: Members) -> None:
         for peer, address in members.addresses:
             if peer != self.id:
-                self._links.learn(peer, address)
+                self.links.learn(peer, address)
 
     # Callbacks of the link, and snapshot transfer.
 

@@ -230,6 +230,8 @@ class Server:
             raise ValueError(f"{old} is the only voter")
         if address is not None:
             _check_new_address(members, old, address)
+        if members.everyone == (self.id,):
+            members = _with_own_address(members, getattr(self._loop.links, "own_address", None))
         wanted = _exchanged(members, old, new, address)
         return await self.change_members(wanted, expected=statistics.members_index)
 
@@ -429,6 +431,15 @@ def _check_new_address(members: Members, old: NodeId | None, address: str) -> No
                 f"{address} is the address of {name}; give the new server an address of its own, "
                 f"or let it replace {name}"
             )
+
+
+def _with_own_address(members: Members, own_address: str | None) -> Members:
+    """Give the only member its present address, if it was founded with one for its own machine."""
+    (name,) = members.everyone
+    host = dict(members.addresses).get(name, "").rpartition(":")[0].strip("[]")
+    if own_address is None or host not in (*WILDCARDS, "127.0.0.1", "::1", "localhost"):
+        return members
+    return attrs.evolve(members, addresses=[(name, own_address)])
 
 
 def _exchanged(

@@ -113,7 +113,7 @@ def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
     [
         (["serve", "no_such_module:Shop"], "cannot be loaded, No module named"),
         (SERVE, "directory is missing"),
-        ([*SERVE, "--data-dir", "unused"], "members is missing"),
+        ([*SERVE, "--data-dir", "unused", "--name", "a"], "members is missing"),
         ([*SERVE, "--data-dir", "unused", "--members", "a=127.0.0.1:1"], "name is missing"),
         ([*SERVE, "--data-dir=unused", "--listen=192.0.2.1:1", "--members="], "name is missing"),
         (
@@ -150,7 +150,7 @@ def test_the_installed_command_finds_a_module_in_the_working_directory(tmp_path)
 
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
 
-    assert (1, "error: directory is missing") == (done.returncode, done.stderr.split(",")[0])
+    assert (1, " directory is missing") == (done.returncode, done.stderr.split(":")[1])
 
 
 def test_only_our_programs_set_the_switch_interval():

@@ -113,15 +113,15 @@ async def written(voters, users=NAMES):
 
 
 @pytest.fixture(params=["small", "large"])
-def size(request, monkeypatch):
-    """A large or busy state has no digest of its last commands."""
+def size(request):
+    """Run a test with and without a digest of the last commands."""
     if request.param == "large":
-        monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
+        request.getfixturevalue("large")
 
 
 @pytest.fixture
 def large(monkeypatch):
-    """No digest is taken before an answer."""
+    """Take no digest before an answer, as for a large or busy state."""
     monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
 
 
@@ -138,6 +138,17 @@ async def test_after_a_clean_stop_an_edit_only_affects_new_calls(autojump_clock,
         for name in voters:
             assert await servers.is_ready_soon(name)
             assert NAMES == await servers.names(name)
+
+
+async def test_a_rollout_of_an_input_check_keeps_the_data(autojump_clock):
+    """In release 0.3 the first two servers dropped two names, and then outvoted the third."""
+    async with written("abc") as servers:
+        await trio.sleep(0.1)
+        for name in "abc":
+            await servers.end(name, kill=False)
+            await servers.run(CHECKED, name)
+            assert await servers.is_ready_soon(name)
+        assert [NAMES] * 3 == [await servers.names(name) for name in "abc"]
 
 
 async def test_a_server_that_missed_commands_gets_their_effect_and_not_them(autojump_clock):

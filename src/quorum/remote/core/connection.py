@@ -53,6 +53,9 @@ class Greeting:
     leader: NodeId | None = None
     has_room: bool = False
     """True if the server invites further clients to move to it."""
+    release: str = ""
+    why_not_ready: str = ""
+    """For `quorum status`: the server's release in words, and `Readiness.why`."""
 
     @property
     def is_behind(self) -> bool:
@@ -185,8 +188,8 @@ def _read_greeting(result: object) -> Greeting:
         case _:
             raise ProtocolError("its handshake is invalid")
     match rest:
-        case [str(server), str() | None as leader, bool(has_room), *_]:
-            return Greeting(Members.from_bytes(members), server, leader, has_room)
+        case [str(server), str() | None as leader, bool(room), str(release), str(why), *_]:
+            return Greeting(Members.from_bytes(members), server, leader, room, release, why)
         case _:
             return Greeting(Members.from_bytes(members))
 

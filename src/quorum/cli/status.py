@@ -1,0 +1,118 @@
+"""Show the members of a cluster, its leader, and the release and readiness of each server.
+
+    quorum status 10.0.0.1:7000
+
+One address is enough, because that server names the others. Each server answers for itself, so
+this also works without a leader. A release is the version of the class, and a checksum of its types
+and commands: servers with the same code and the same version of Python show the same one.
+
+The exit status is 0 if all members are ready, 1 if one is not, and 2 for invalid arguments.
+"""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, Namespace
+from collections.abc import Iterable
+from typing import Final, TypeAlias
+
+import trio
+
+from quorum.core.messages import Members, NodeId
+from quorum.errors import QuorumError, Unavailable
+from quorum.net.tls import Tls
+from quorum.remote.core.cluster import KnownCluster
+from quorum.remote.core.connection import ClientConnection, Greeting
+from quorumkit.addresses import Address, address_list, format_address
+
+TIMEOUT: Final = 3.0
+
+Answers: TypeAlias = dict[Address, Greeting | str]
+"""The greeting of each server that was asked, or the reason why there is none."""
+
+_READY: Final = "ready"
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    parser.add_argument("--tls", nargs=3, metavar=("CERT", "KEY", "CA"), help="PEM files")
+    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="seconds for each server")
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    try:
+        rows = trio.run(_survey, options)
+    except (QuorumError, ValueError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    table = [("NAME", "ADDRESS", "ROLE", "RELEASE", "READINESS"), *rows]
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for row in table:
+        sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
+    return 0 if all(row[-1] == _READY for row in rows) else 1
+
+
+async def _survey(options: Namespace) -> list[tuple[str, ...]]:
+    """Ask the given servers for the members, and then all other members; return a row for each."""
+    cluster = KnownCluster(address_list(options.servers))
+    tls = Tls(*options.tls) if options.tls else None
+    answers = await _ask_all(cluster.names, cluster, tls, options.timeout)
+    greetings = [each for each in answers.values() if isinstance(each, Greeting)]
+    if not greetings:
+        raise Unavailable("; ".join(f"{format_address(at)}: {why}" for at, why in answers.items()))
+    members = max(greetings, key=_authority).members
+    if not members.everyone:
+        raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
+    cluster.learn(members)
+    answers |= await _ask_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
+    return [_row(name, members, answers) for name in members.everyone]
+
+
+def _authority(greeting: Greeting) -> tuple[bool, bool]:
+    """Prefer the members that a server with a leader names."""
+    return greeting.leader is not None, bool(greeting.members.everyone)
+
+
+async def _ask_all(
+    addresses: Iterable[Address], cluster: KnownCluster, tls: Tls | None, seconds: float
+) -> Answers:
+    answers: Answers = dict.fromkeys(addresses, f"nothing came within {seconds:g} s")
+
+    async def ask(address: Address) -> None:
+        connection = ClientConnection(address, cluster, tls)
+        try:
+            async with await trio.open_tcp_stream(*address) as stream:
+                while connection.greeting is None:
+                    await stream.send_all(connection.take_output())
+                    connection.receive(bytes(await stream.receive_some()))
+                answers[address] = connection.greeting
+        except (OSError, QuorumError, trio.BrokenResourceError) as error:
+            answers[address] = str(error)
+
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            for address in answers:
+                nursery.start_soon(ask, address)
+    return answers
+
+
+def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
+    # A server that answers under its name counts, even if the members have another address for it.
+    by_name = {
+        each.server: format_address(address)
+        for address, each in answers.items()
+        if isinstance(each, Greeting)
+    }
+    address = by_name.get(name) or dict(members.addresses).get(name, "-")
+    answer = {format_address(at): each for at, each in answers.items()}.get(address)
+    role = "learner" if name in members.learners else "voter"
+    if not isinstance(answer, Greeting):
+        return name, address, role, "-", f"no answer: {answer or 'its address is not known'}"
+    if answer.server is None:
+        return name, address, role, "-", "not known: it runs quorumkit 0.3"
+    if answer.server != name:
+        return name, address, role, "-", f"no answer: {answer.server} has this address"
+    readiness = f"not ready: {answer.why_not_ready}" if answer.why_not_ready else _READY
+    return name, address, "leader" if answer.leader == name else role, answer.release, readiness

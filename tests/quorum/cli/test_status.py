@@ -1,0 +1,97 @@
+"""A cluster is founded only on request, grows from one server, and shows its status."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from benchmarks.cluster import free_ports
+from quorum import blocking
+from quorum.batteries import Counter
+from quorum.cli import serve
+from quorum.cli.app import main
+from quorum.settings import load_settings
+
+ADDRESS = "127.0.0.1:7000"
+
+
+@pytest.mark.parametrize("source", ["arguments", "options", "variables"])
+@pytest.mark.parametrize(
+    ("settings", "founders"),
+    [
+        ({}, {"n1": "127.0.0.1:0"}),
+        ({"listen": ADDRESS}, {"n1": ADDRESS}),
+        ({"name": "bob", "listen": ADDRESS}, {}),
+        ({"name": "bob", "members": f"bob={ADDRESS}"}, {"bob": ADDRESS}),
+    ],
+)
+def test_founding_does_not_depend_on_the_source_of_the_settings(
+    monkeypatch, source, settings, founders
+):
+    """With `--name` and `--listen`, release 0.3 founded a cluster instead of waiting."""
+    given = {"directory": "data"}
+    if source == "arguments":
+        given |= settings
+    elif source == "variables":
+        for name, value in settings.items():
+            monkeypatch.setenv(f"QUORUM_{name.upper()}", value)
+    else:
+        monkeypatch.setattr(serve, "run", lambda options: given.update(serve._settings(options)))
+        options = [f"--{name}={value}" for name, value in settings.items()]
+        main(["serve", "quorum.batteries:Counter", "--data-dir=data", *options])
+
+    assert founders == load_settings(default_cluster="counter", **given).members
+
+
+def wait_for_status(capsys, address, condition):
+    """Return the exit status and the rows by name, as soon as they meet a condition."""
+    for _ in range(600):
+        code = main(["status", address])
+        rows = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()[1:]}
+        if condition(code, rows):
+            return rows
+        time.sleep(0.1)
+    raise AssertionError(rows)
+
+
+@pytest.mark.long
+def test_a_server_for_development_grows_to_three(tmp_path, capsys):
+    """The others learn its new address. `quorum status` works with and without a leader."""
+    addresses = {f"n{n}": f"127.0.0.1:{port}" for n, port in enumerate(free_ports(3), 1)}
+    members = ",".join(f"{name}={address}" for name, address in addresses.items())
+
+    def start(directory, **settings):
+        opening = blocking.serve(Counter(), directory=tmp_path / directory, timeout=60, **settings)
+        return stack.enter_context(opening)
+
+    with ExitStack() as stack:
+        start("n1").do(Counter.add, 42)
+    with ExitStack() as stack:
+        first = start("n1", listen=addresses["n1"])
+        for count, name in enumerate(("n2", "n3"), 2):
+            added = start(name, name=name, listen=addresses[name])
+            first.read(Counter.get)  # a new leader refuses changes until its first commit
+            first.server.add_member(name, addresses[name])
+            wait_for_status(
+                capsys, addresses["n1"], lambda code, rows, n=count: not code and n == len(rows)
+            )
+            assert 42 == added.read(Counter.get)
+        rows = wait_for_status(capsys, addresses["n3"], lambda code, _: code == 0)
+        assert addresses == {name: row.split()[1] for name, row in rows.items()}
+        assert ["leader", "voter", "voter"] == sorted(row.split()[2] for row in rows.values())
+        assert 1 == len({row.split()[4] for row in rows.values()})
+    with ExitStack() as stack:
+        assert 42 == start("n1", name="n1", members=members).peek(Counter.get)
+        rows = wait_for_status(capsys, addresses["n1"], lambda code, _: code == 1)
+        assert "not ready: no leader is known" in rows["n1"]
+        assert "no answer" in rows["n2"]
+
+
+def test_status_names_the_server_that_does_not_answer(capsys):
+    """Its exit status is 1."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    assert 1 == main(["status", address])
+    assert capsys.readouterr().err.startswith(f"error: {address}: ")
