@@ -15,7 +15,7 @@ BENCHMARKS = {
     "throughput": "durable operations per second by callers and size, beside peers",
     "latency": "latency of one caller, compared with a bare sync and a bare round trip",
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
-    "failover": "SIGKILL of the leader under load, and spurious elections",
+    "failover": "a killed leader under load; with --clients also a frozen or cut-off one",
     "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",

@@ -1,11 +1,15 @@
 """Measures the write outage after the leader is killed, and leader stability under full load.
 
     python -m benchmarks failover [--trials 20] [--calm 600] [--against pysyncobj] [--plot F]
+    python -m benchmarks failover --clients [--trials 3]
 
 Each trial: a fresh cluster with default settings under load, SIGKILL of the leader's process, and
 the time until a survivor acknowledges a write that was proposed afterwards. Then one more cluster
 is loaded by 256 callers for `--calm` seconds: its term must not change. The reference is the
 election timeout, below which no failure is noticed.
+
+With `--clients` it measures what a client sees instead: how long its writes and its watches pause
+when the leader is killed, frozen or cut off, beside etcd. That needs network namespaces.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from typing import Any
 
 import trio
 
+from benchmarks import client_pauses
 from benchmarks.cluster import OURS, add_against
 from benchmarks.show import finish, parser_for
 from quorum import Config
@@ -41,11 +46,17 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__, plot=True)
     add_against(parser)
-    parser.add_argument("--trials", type=int, default=20)
+    parser.add_argument("--trials", type=int, help="20 by default; with --clients, 3")
+    parser.add_argument("--clients", action="store_true", help="the pauses that a client sees")
     parser.add_argument("--calm", type=float, default=60.0, help="seconds of full load")
     options = parser.parse_args(argv)
     if options.quick:
         options.trials, options.calm = 1, 0.3
+    options.trials = options.trials or (3 if options.clients else 20)
+    if options.clients:
+        rows, note = client_pauses.measure(options.trials)
+        finish("failover", rows, client_pauses.COLUMNS, options, note=note)
+        return
     rows = trio.run(measure, options)
     finish("failover", rows, COLUMNS, options, plot=draw)
 

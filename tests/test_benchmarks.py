@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import calls, report
+from benchmarks import calls, client_pauses, report
 from benchmarks.__main__ import BENCHMARKS, EXPERIMENTS
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM
 from benchmarks.cluster import parse_peer
 from benchmarks.consul.cluster import LOAD
+from benchmarks.hosts import obstacle
 from benchmarks.show import machine
 from quorum.bench.cluster import Program
 from quorum.bench.show import Bars, draw_charts
@@ -38,6 +39,19 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
 
     assert done.returncode == 0, done.stderr
     assert done.stdout.strip()
+
+
+@pytest.mark.long
+def test_the_pauses_of_a_client_are_measured(monkeypatch):
+    """One fault and our own servers are enough to show that the trial works."""
+    if problem := obstacle():
+        pytest.skip(problem)
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setattr(client_pauses, "FAULTS", ("cut off",))
+    monkeypatch.setattr(client_pauses, "_find_etcd", lambda: None)
+    (row,), _ = client_pauses.measure(trials=1)
+
+    assert row.keys() == client_pauses.COLUMNS.keys()
 
 
 @pytest.mark.long

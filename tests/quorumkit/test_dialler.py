@@ -7,6 +7,7 @@ from collections import Counter
 from contextlib import ExitStack
 from itertools import islice
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -41,7 +42,7 @@ class World:
             raise OSError("all attempts failed") from ConnectionRefusedError(errno.ECONNREFUSED, "")
         if host not in self.up:
             await trio.sleep_forever()
-        stream = trio.testing.MemorySendStream(close_hook=lambda: self.open.discard(host))
+        stream: Any = trio.testing.MemorySendStream(close_hook=lambda: self.open.discard(host))
         stream.host = host
         self.open.add(host)
         return stream

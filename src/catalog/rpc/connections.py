@@ -360,6 +360,8 @@ class SocketConnections(Connections):
 
     async def reach(self, addresses: Sequence[Address]) -> Address:
         """See `Connections.reach`. Connections that come too late stay open for later requests."""
+        if self._nursery.cancel_scope.cancel_called:
+            raise Unreachable("this node or client is closed")
         connection = self._open.get(addresses[0])
         if len(addresses) == 1 or (connection is not None and connection.usable):
             await self._connect(addresses[0])

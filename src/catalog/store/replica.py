@@ -105,13 +105,19 @@ class StoreReplica:
     async def notice_lag(self, election_timeout: float) -> None:
         """Send away the requests that wait whenever the replica falls behind, until cancelled."""
         limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * election_timeout)
-        await trio.sleep(limit)
-        while True:
-            if self.age >= limit and not self._is_behind:
-                self._is_behind = True
-                log.warning("%s; subscriptions and blocking queries go elsewhere", self._lag())
-                self._room.send_away(Behind(self._lag()))
-            await trio.sleep(CONFIRM_SECONDS / 2)
+        try:
+            await trio.sleep(limit)
+            while True:
+                if self.age >= limit and not self._is_behind:
+                    log.warning("%s; subscriptions and blocking queries go elsewhere", self._lag())
+                    self._fall_behind()
+                await trio.sleep(CONFIRM_SECONDS / 2)
+        finally:
+            self._fall_behind()  # the server has stopped, but its agent may go on
+
+    def _fall_behind(self) -> None:
+        self._is_behind = True
+        self._room.send_away(Behind(self._lag()))
 
     def _lag(self) -> str:
         return (

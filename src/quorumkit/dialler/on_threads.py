@@ -14,6 +14,7 @@ from quorumkit.addresses import Address
 from quorumkit.dialler.policy import Attempt, Closable, DialError, Dialler, Lookup
 
 T = TypeVar("T", bound=Closable)
+R = TypeVar("R")
 
 
 def dial(
@@ -88,7 +89,7 @@ def _start_attempt(
     return _start_thread(connect, Future())
 
 
-def _start_thread(function: Callable[[], T], result: Future[T]) -> Future[T]:
+def _start_thread(function: Callable[[], R], result: Future[R]) -> Future[R]:
     def run() -> None:
         try:
             result.set_result(function())

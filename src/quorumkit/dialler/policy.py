@@ -144,7 +144,8 @@ class Dialler:
         faults: tuple[type[Exception], ...] = (),
         random: Random | None = None,
     ) -> None:
-        self.seconds, self.faults = seconds, (OSError, *faults)
+        self.seconds = seconds
+        self.faults: tuple[type[Exception], ...] = (OSError, *faults)
         self._random = random or Random()
         self._servers: list[_Server] = []
         self._pauses = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)

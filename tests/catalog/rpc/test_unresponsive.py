@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import trio
@@ -137,7 +138,7 @@ async def test_a_slow_request_that_makes_progress_outlasts_the_timeout(nursery, 
 
     identity, channel = ClusterIdentity(), FrameStream(far, frame_bytes_max=10_000_000)
     greeting = Greeting(channel, Hello(VERSIONS, "c", "a"), identity)
-    decoder = SimpleNamespace(request_of=lambda _call: Get("k"))
+    decoder: Any = SimpleNamespace(request_of=lambda _call: Get("k"))
     waiting = trio.CapacityLimiter(1)
     Calls(channel, greeting, decoder, answer, nursery, waiting=waiting, datacenter="").start()
     connection = Connection(FrameStream(near, frame_bytes_max=1000), "a:1", identity, "")

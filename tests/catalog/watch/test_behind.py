@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import frozen
 
-from catalog import Client, Command, Consistency, Feature, Table
+from catalog import Client, Command, Consistency, Feature, Indeterminate, Table, Unavailable
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.standard import STANDARD
@@ -55,6 +55,12 @@ class Scene:
             return waiting(replica, request)
 
         monkeypatch.setattr(StoreReplica, "waiting", note)
+
+    async def let_the_server_in_use_leave(self):
+        """Return another server. The one that has left keeps running."""
+        await trio.sleep(1)
+        await self.nodes[self._waited_at]._leave_cluster()  # the model would close it after `leave`
+        return self.nodes["s3" if self._waited_at == "s2" else "s2"]
 
     async def cut_off_the_server_in_use(self):
         """Return another server."""
@@ -104,6 +110,36 @@ async def test_a_blocking_query_goes_on_at_another_server(
         with trio.fail_after(FEW_SECONDS):
             reply = await ask(Get("k", after=index, consistency=consistency))
         assert reply.value.value == b"new"
+
+
+@READERS
+async def test_a_watch_goes_on_when_its_server_has_left(reader, monkeypatch, autojump_clock):
+    """Nothing is cut off, and the server's process still answers."""
+    async with open_scene(monkeypatch) as scene:
+
+        async def write():
+            other = await scene.let_the_server_in_use_leave()
+            await trio.sleep(2)
+            await other.do(PutKey("k", b"new"))
+
+        results = scene.nodes[reader].watch(Get("k"))
+        await anext(results)
+        scene.nursery.start_soon(write)
+        with trio.fail_after(2 * FEW_SECONDS):
+            assert (await anext(results)).value == b"new"
+
+
+async def test_a_write_that_never_left_the_process_is_not_in_doubt(autojump_clock):
+    """The first one may be lost in the silent connection. The later ones find no connection."""
+    async with open_cluster(Feature("pool", [WORKERS], [Hire])) as cluster:
+        client = cluster.nodes["c1"]
+        await client.do(Hire("ann"))
+        cluster.partition("c1")
+        with pytest.raises((Indeterminate, Unavailable)):
+            await client.do(Hire("bob"))
+        await trio.sleep(1)
+        with pytest.raises(Unavailable):
+            await client.do(Hire("cem"))
 
 
 async def test_a_waiter_gets_a_lock_that_is_released_elsewhere(monkeypatch, autojump_clock):

@@ -1,0 +1,86 @@
+"""The programs that run on the hosts of `test_networks`: `programs.py FUNCTION ARGUMENT...`."""
+
+import asyncio
+import logging
+import signal
+import sys
+import time
+from contextlib import suppress
+
+from quorum import ProposalError, blocking
+from quorum.batteries import Counter
+
+
+def keep_writing(counter):
+    """Print a line for each write, and for each error."""
+    while True:
+        try:
+            print("wrote", counter.do(Counter.add, 1))
+        except ProposalError as error:
+            print(type(error).__name__, error)
+        time.sleep(0.2)
+
+
+def server(name, members):
+    """Run a Raft server, which writes all the time."""
+    with blocking.serve(Counter(), name=name, directory="data", members=members) as counter:
+        keep_writing(counter)
+
+
+def client(servers, timeout):
+    """Run a client of Raft servers, which writes all the time."""
+    with blocking.connect(servers.split(","), timeout=float(timeout)) as counter:
+        keep_writing(counter)
+
+
+def agent(name, bind, *join):
+    """Run an agent of the registry; the one without a seed is the server."""
+    from catalog import AgentConfig  # noqa: PLC0415 - the other programs start faster without it
+    from catalog.blocking import open_node  # noqa: PLC0415
+
+    role = {"join": join} if join else {"server": True, "bootstrap_expect": 1, "data_dir": "data"}
+    with open_node(AgentConfig(name, bind=bind, **role)) as node:
+        print("leader:", node.wait_leader())
+        signal.pause()
+
+
+def registry_client(address):
+    """Ask an agent who leads."""
+    from catalog.blocking import connect_node  # noqa: PLC0415
+
+    with connect_node(address) as node:
+        print("leader:", node.info()["leader"])
+
+
+def load_balancer(backend):
+    """Forward port 7000. SIGHUP closes all connections, as a reload does."""
+    writers = []
+
+    async def copy(reader, writer):
+        writers.append(writer)
+        with suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+        writer.close()
+
+    async def forward(reader, writer):
+        inner_reader, inner_writer = await asyncio.open_connection(backend, 7000)
+        print("forwards")
+        await asyncio.gather(copy(reader, inner_writer), copy(inner_reader, writer))
+
+    def reload():
+        while writers:
+            writers.pop().close()
+
+    async def main():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload)
+        listener = await asyncio.start_server(forward, port=7000)
+        print("listens")
+        await listener.serve_forever()
+
+    asyncio.run(main())
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.WARNING, format="%(message)s")
+    globals()[sys.argv[1]](*sys.argv[2:])
