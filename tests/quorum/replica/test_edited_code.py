@@ -304,9 +304,11 @@ async def test_a_restarted_server_is_ready_only_after_a_comparison(autojump_cloc
         assert servers.servers["a"].statistics().compared > len(NAMES)
 
 
-async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock):
+@pytest.mark.parametrize("was_leader", [False, True])
+async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, was_leader):
     """The new code refuses a write that the others accepted meanwhile. A rollback repairs it."""
     async with written("abc", ["eva"]) as servers:
+        await (await servers.leader()).transfer_leadership("a" if was_leader else "b")
         await trio.sleep(2)
         await servers.end("a", kill=False)
         await servers.add("b", "al")

@@ -19,9 +19,10 @@ def note_catching_up(state: State) -> None:
 
     The goal is the first commit index that is known to be current, because the log up to it has an
     entry of the present term. Before that, a new leader may not know how much is committed
-    (§5.4.2).
+    (§5.4.2). A restarted follower may have such an entry from before, so it must hear the leader.
     """
-    if state.catch_up_goal == 0 and state.log.term_at(state.commit) == state.term:
+    is_informed = state.is_leader or state.leader_commit >= state.commit
+    if state.catch_up_goal == 0 and is_informed and state.log.term_at(state.commit) == state.term:
         state.catch_up_goal = max(state.commit, state.leader_commit)
     state.caught_up = 0 < state.catch_up_goal <= state.applied
     if state.caught_up and state.comparison.is_required:

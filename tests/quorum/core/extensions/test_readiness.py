@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from quorum.config import Config, Tuning
 from quorum.core.effects import Refusal, Refuse, Role
-from quorum.core.events import MembersProposed, Proposed, ReadRequested
-from quorum.core.messages import Members
+from quorum.core.events import MembersProposed, Proposed, ReadRequested, Recovered
+from quorum.core.messages import Entries, Members, SnapshotMark
 
 
 def statistics(group, name):
@@ -103,3 +103,15 @@ def test_a_leader_without_a_majority_refuses_reads_even_if_it_does_not_step_down
     assert Role.LEADER is statistics(group, "a").role
     assert None is statistics(group, "a").leader
     assert Refuse(80, Refusal.NOT_LEADER, None) in group.effects("a", Refuse)
+
+
+def test_a_restarted_follower_has_not_caught_up_before_it_hears_the_leader(make_group):
+    """Its snapshot is of the present term, but it may have missed any number of commands."""
+    group = make_group("abc")
+    mark = SnapshotMark(5, 1, members=group.nodes["a"].statistics().members)
+    group.add("c", mark.members, Recovered(1, None, mark, Entries(6), 1))
+
+    group.step("c")
+
+    assert 5 == group.nodes["c"].statistics().applied
+    assert not group.nodes["c"].statistics().caught_up
