@@ -50,6 +50,7 @@ from quorum.objects.commands import command as command
 from quorum.objects.commands import encode as encode
 from quorum.objects.conversion import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
+from quorum.objects.former_fields import former_fields as former_fields
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated
 from quorum.objects.running import NOW as NOW

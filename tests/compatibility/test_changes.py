@@ -1,4 +1,4 @@
-"""The table of changes in `docs/upgrades.md`, run against `quorum` and against `catalog`."""
+"""Additions to a class and to a feature, with old clients. `test_edits.py` has all other edits."""
 
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 
@@ -84,31 +84,6 @@ ALLOWED = {
         attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex))),
         attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex)), gpu=(str, "")),
         {"gpu": "h100"},
-    ),
-}
-
-REFUSED = {
-    "another default": Change(attrs_row(port=PORT), attrs_row(port=(int, 8080))),
-    "a field with a computed default": Change(
-        attrs_row(), attrs_row(id=(str, attrs.Factory(lambda: uuid4().hex)))
-    ),
-    "a field without a default": Change(attrs_row(), attrs_row(id=(str, attrs.NOTHING))),
-    "a renamed field": Change(attrs_row(port=PORT), attrs_row(http_port=(int, 8080))),
-    "a removed field": Change(attrs_row(port=PORT), attrs_row()),
-    "a removed member of an enum": Change(
-        attrs_row(id=(NewKind | None, None)),
-        attrs_row(id=(Kind | None, None)),
-    ),
-    "a removed member of a union": Change(attrs_row(port=(int | None, 80)), attrs_row(port=PORT)),
-    "another type": Change(
-        attrs_row(port=(tuple[int, ...], ())), attrs_row(port=(tuple[str, ...], ()))
-    ),
-    "another value in a literal": Change(
-        attrs_row(id=(Literal["a"] | None, None)), attrs_row(id=(Literal["b"] | None, None))
-    ),
-    "a member that renumbers an enum": Change(
-        attrs_row(id=(Enum("Protocol", ["tcp", "udp"]) | None, None)),  # type: ignore[operator]
-        attrs_row(id=(Enum("Protocol", ["icmp", "tcp", "udp"]) | None, None)),  # type: ignore[operator]
     ),
 }
 
@@ -266,54 +241,6 @@ async def test_an_addition_works_once_all_servers_have_it(autojump_clock, caplog
         assert ["a", "b", "c"] == names_of(await servers.rows_at_an_old_client())
 
 
-@both
-@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-@pytest.mark.parametrize("change", REFUSED.values(), ids=REFUSED)
-async def test_a_release_that_would_change_data_does_not_run(
-    autojump_clock, package, change, snapshot
-):
-    """Its server names the field."""
-
-    async def upgrade() -> None:
-        async with package.open(change.old) as servers:
-            await servers.add("s1", change.old(name="a"))
-            if snapshot:
-                await servers.server("s1").take_snapshot()
-            await roll_out(servers, change.new, "s1")
-
-    errors = (quorum.MachineTooOld, catalog.AgentFailed, catalog.StartError)
-    with pytest.raises(errors, match=r"in this release `.*(port|id).*` in .* data is intact"):
-        await upgrade()
-
-
-@both
-@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-async def test_a_release_without_a_command_does_not_run(
-    autojump_clock, monkeypatch, package, snapshot
-):
-    """Nobody has used it yet. But the others accept it, and would stop all servers that lack it."""
-    row, release = attrs_row(), package.release
-
-    def without_add(row: Any) -> Any:
-        made = release(row)
-        if package is Features:
-            return attrs.evolve(made, commands=[])
-        del made.add
-        return made
-
-    async def upgrade() -> None:
-        async with package.open(row) as servers:
-            await trio.sleep(2)
-            if snapshot:
-                await servers.server("s1").take_snapshot()
-            monkeypatch.setattr(servers, "release", without_add)
-            await roll_out(servers, row, "s1")
-
-    errors = (quorum.MachineTooOld, catalog.AgentFailed, catalog.StartError)
-    with pytest.raises(errors, match=r"in this release `add` is missing.* data is intact"):
-        await upgrade()
-
-
 async def test_a_table_keeps_its_key(autojump_clock):
     """Under another key, rows would replace each other."""
     row = attrs_row(host=(str, ""))
@@ -325,5 +252,5 @@ async def test_a_table_keeps_its_key(autojump_clock):
             await cluster.start("s1", Features.release(row, key="host"))
             await trio.sleep(5)
 
-    with pytest.raises((catalog.AgentFailed, catalog.StartError), match=r"`rows \(key\)` has"):
+    with pytest.raises((catalog.AgentFailed, catalog.StartError), match="stored by the key 'name'"):
         await upgrade()

@@ -7,11 +7,13 @@ from quorum.core.extensions import versions
 from quorum.machine import state_machine
 from quorum.objects.active_schema import ActiveSchema
 from quorum.objects.replicated_object import Replicated
+from quorum.objects.translation import Translator
 from quorum.replica import replica
 from quorum.trio import applier
 from tests.sabotage.rows import Named, broken
 
 TESTS = "tests/quorum/calls/test_releases.py"
+COMMANDS = "tests/quorum/objects/test_commands.py"
 CORE = "tests/quorum/core/extensions/test_versions.py"
 
 
@@ -78,12 +80,19 @@ def migrations_not_compared(patch):
 
 
 CHANGES = "tests/compatibility/test_changes.py"
+EDITS = "tests/compatibility/test_edits.py"
 
 
-@broken(Named(f"{CHANGES}::test_a_release_that_would_change_data_does_not_run"))
+@broken(Named(f"{EDITS}::test_a_changed_default_does_not_change_how_the_log_begins"))
+def log_replayed_from_new_defaults(patch):
+    """Applies the old log to an object that has the defaults of the new release."""
+    patch.setattr(ActiveSchema, "initial_state", lambda _self, plain: plain)
+
+
+@broken(Named(f"{EDITS}::test_a_new_field_cannot_get_two_defaults"))
 def changed_default_accepted(patch):
-    """Runs a release that has other defaults than the recorded one."""
-    patch.setattr(ActiveSchema, "check", lambda *_, **__: None)
+    """Fills a new field of older values with another default than the other servers have."""
+    patch.setattr(ActiveSchema, "check_follows", lambda *_: None)
 
 
 @broken(Named(f"{CHANGES}::test_an_addition_works_once_all_servers_have_it"))
@@ -104,9 +113,19 @@ def first_command_does_not_wait(patch):
     patch.setattr("quorum.calls.releases.WAIT_SECONDS", 0)
 
 
-@broken(
-    Named("tests/compatibility/test_changes.py::test_a_release_that_would_change_data_does_not_run")
-)
-def replacements_overlooked(patch):
-    """Runs a release that has removed a field, changed a type or renumbered an enum."""
-    patch.setattr("quorum.objects.active_schema._LOST", {})
+@broken(Named(f"{EDITS}::test_after_a_clean_stop"))
+def stored_values_dropped(patch):
+    """Drops the values of a removed field, although nobody has declared that."""
+    patch.setattr(Translator, "_drops", lambda *_: True)
+
+
+@broken(Named(f"{EDITS}::test_after_a_clean_stop"))
+def renumbered_enum_overlooked(patch):
+    """Reads a stored member of an enum as the one that has its number now."""
+    patch.setattr("quorum.objects.translation._has_moved", lambda *_: False)
+
+
+@broken(Named(f"{COMMANDS}::test_calls_that_reach_a_moment_share_no_index"))
+def inner_commands_share_an_index(patch):
+    """Puts two calls into one entry, although both take a lock, whose token is the index."""
+    patch.setattr("quorum.objects.replicated_object.may_call_with_moment", lambda *_: False)

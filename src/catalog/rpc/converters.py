@@ -18,7 +18,7 @@ from cattrs import BaseConverter
 from catalog.limits import EMPTY
 from catalog.rpc.unchecked import structure_hook, with_item_types
 from quorum.machine.result_codec import TUPLE_TAG
-from quorum.objects.cattrs_types import Converter
+from quorum.objects.cattrs_types import Converter, as_set
 from quorumkit.caching import per_type
 
 _ONLY_TEXTS: Final = frozenset({str})
@@ -98,7 +98,8 @@ def _array_hook(kind: Any, converter: BaseConverter) -> Callable[[Any, Any], Any
         if not value:
             return make()
         convert = element_hook()
-        return make([one if one.__class__ is element else convert(one, element) for one in value])
+        items = [one if one.__class__ is element else convert(one, element) for one in value]
+        return as_set(make, items) if make in (set, frozenset) else make(items)
 
     return hook
 

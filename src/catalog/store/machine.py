@@ -57,8 +57,8 @@ class StoreMachine(StateMachine):
 
     @property
     def digest_format(self) -> bytes:
-        """Servers of two releases compare their states, if their snapshots have one format."""
-        return HEADER
+        """Servers of two releases compare their states, unless one drops data by intention."""
+        return HEADER + b"%d" % self.release if self._db.drops_data else HEADER
 
     @property
     def command_code(self) -> dict[str, int]:

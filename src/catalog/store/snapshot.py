@@ -10,20 +10,21 @@ out: subscribers start again after a restore.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final, Generic, Literal, TypeVar
 
+import cbor2
 from attrs import evolve, field, frozen
 
 from catalog.errors import ProtocolError
-from catalog.rpc.codec import PLAIN, Format, columns_for, dumps, loads, unstructure
-from catalog.store.content import Content, Contents, Store
+from catalog.rpc.codec import PLAIN, Format, columns_for, dumps, loads, schema_of, unstructure
+from catalog.store.content import BaseTable, Content, Contents, Store
 from catalog.store.immutable import is_immutable
-from catalog.store.table import Table
-from catalog.store.versions import active_of, describe, higher
+from catalog.store.table import RowsHead, Table
+from catalog.store.versions import active_of, describe, packed, unsupported
 from quorum.errors import MachineTooOld
-from quorum.objects.active_schema import ActiveSchema, stored_key
+from quorum.objects.active_schema import ActiveSchema, Schemas, needed_by_data, stored_key
 from quorum.objects.columns import column_of, plain_of
 from quorum.objects.pydantic_models import values_only
 from quorum.objects.translation import Untranslatable
@@ -37,6 +38,10 @@ LENGTH_BYTES: Final = 4
 ITEM_BYTES_MAX: Final = 512 * 1024 * 1024
 """Size of one item: a node with half a million instances."""
 END: Final = bytes(LENGTH_BYTES)
+HEAD_SUFFIX: Final = " (head)"
+"""Follows the name of a table in the key of the schema of its head."""
+OWN_SCHEMA: Final = "own schema"
+"""Begins an item that does not fit the recorded schema: `[OWN_SCHEMA, packed schema, column]`."""
 
 
 class UnsupportedSnapshot(ProtocolError):
@@ -85,7 +90,7 @@ class _AsRows(Format):
     name = _InColumns.name
 
     def structure(self, plain: Any, *, validate: bool) -> Any:  # noqa: ARG002 - it was accepted
-        return plain_of(plain)
+        return plain_of(plain[2] if plain[0] == OWN_SCHEMA else plain)
 
 
 def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
@@ -105,8 +110,24 @@ def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
     return kinds
 
 
+def changed_key(tables: Iterable[BaseTable[Any, Any]], active: ActiveSchema) -> str:
+    """Return the problem if a table has another key than the recorded one, and else nothing."""
+    for table in tables:
+        if not active.changes(name := stored_key(f"{table.name} (key)")):
+            continue
+        recorded = cbor2.loads(active.recorded[name].nodes[0].values[0])
+        rows = active.recorded[stored_key(table.name)], schema_of(table.row)
+        renamed = [{*pair} for one in rows for node in one.nodes for pair in node.former.items()]
+        if {recorded, table.key} not in renamed:
+            return (
+                f"the rows of table {table.name!r} are stored by the key {recorded!r}, and could "
+                f"replace each other under {table.key!r}: copy them to a table with another name"
+            )
+    return ""
+
+
 def _keys_of(content: Content[Any]) -> tuple[str, str]:
-    return stored_key(f"{content.table.name} (head)"), stored_key(content.table.name)
+    return stored_key(content.table.name + HEAD_SUFFIX), stored_key(content.table.name)
 
 
 def snapshot_chunks(
@@ -135,9 +156,11 @@ def snapshot_chunks(
                 plain = None if value is None else unstructure(value, kind)
             return item(recorded.project(key, plain) if recorded else plain, PLAIN)
         if recorded is not None:
-            # A value that the recorded schema lacks is kept; only this release can read it.
-            with suppress(Untranslatable):
-                return item(column_of(recorded.write(key, unstructure(value, kind))), PLAIN)
+            plain = unstructure(value, kind)
+            try:
+                return item(column_of(recorded.write(key, plain)), PLAIN)
+            except Untranslatable:
+                return item([OWN_SCHEMA, packed({key: schema_of(kind)}), column_of(plain)], PLAIN)
         return item(value, _InColumns(kind))
 
     def chunks() -> Iterator[bytes]:
@@ -221,20 +244,23 @@ def _read_image(
 ) -> Generator[None, bytes, Image]:
     """Receive the items one by one, and return the content after the last one."""
     summary = _value((yield), Summary)
-    if missing := higher(summary.versions, versions):
+    if missing := unsupported(summary.versions, versions):
         raise UnsupportedSnapshot(
             f"the snapshot needs {describe(missing)}: start this server, and all others, with a "
             f"release that has it"
         )
-    read = _reader(db, summary, cluster, is_backup=bool(skipped))
+    written = _written_schemas(db, summary, cluster)
+    if written and (why := changed_key(db.tables.values(), written)):
+        raise UnsupportedSnapshot(why)
+    read = partial(_read_item, written, cluster, db.schemas)
     contents = {table: table.create(db, table) for table in db.tables.values()}
     while item := (yield):
         name, index = _value(item, tuple[str, int])
-        if name not in db.tables:
-            raise UnsupportedSnapshot(
-                f"the snapshot has the table {name!r}, which is not among those of this server's "
-                f"features"
-            )
+        is_accepted = cluster is not None and stored_key(name) in cluster.recorded
+        if name not in db.tables or (cluster and not is_accepted):
+            refusal = MachineTooOld if is_accepted else UnsupportedSnapshot
+            yield from _skip_empty_table(name, written, refusal)
+            continue
         if name == skipped:
             while (yield):
                 pass
@@ -242,42 +268,59 @@ def _read_image(
         content = contents[db.tables[name]]
         content.index = index
         head_key, part_key = _keys_of(content)
-        content.restore_head(read((yield), content.head_type, head_key))
+        content.restore_head(read((yield), kind=content.head_type, key=head_key))
         while item := (yield):
-            content.restore_part(read(item, content.part_type, part_key))
+            content.restore_part(read(item, kind=content.part_type, key=part_key))
         content.restore_end(summary.applied)
     return Image(summary, contents)
 
 
-def _reader(
-    db: Store, summary: Summary, cluster: ActiveSchema | None, *, is_backup: bool
-) -> Callable[[bytes, Any, str], Any]:
-    """Return a function that reads an item of a snapshot, by its type and the key of its schema."""
+def _skip_empty_table(
+    name: str, written: ActiveSchema | None, refusal: type[Exception]
+) -> Generator[None, bytes, None]:
+    """Receive the items of a table that this release lacks; raise if it has any data."""
+    head = written.recorded.get(stored_key(name + HEAD_SUFFIX)) if written else None
+    has_data_in_head = head is None or head.encoded != schema_of(RowsHead).encoded
+    yield
+    if (yield) or has_data_in_head:
+        raise refusal(
+            f"the snapshot has rows in the table {name!r}, which is not among those of this "
+            f"server's features: run a release that has the table, and delete its rows first"
+        )
+
+
+def _written_schemas(
+    db: Store, summary: Summary, cluster: ActiveSchema | None
+) -> ActiveSchema | None:
+    """Return the translation from the schemas of a snapshot to those of its reader."""
     try:
-        written = active_of(summary.schemas, cluster.recorded if cluster else db.schemas)
-        if written is not None:
-            written.check(is_backup=is_backup)
-    except MachineTooOld as error:
-        raise UnsupportedSnapshot(str(error)) from None
+        return active_of(summary.schemas, cluster.recorded if cluster else db.schemas)
     except Exception as error:
         raise ProtocolError("the schemas in the snapshot are damaged") from error
 
-    def read(item: bytes, kind: Any, key: str) -> Any:
-        steps = [one for one in (written, cluster) if one is not None and one.changes(key)]
-        if not steps:
-            return _value(item, _InColumns(kind))
-        plain = _value(item, _AsRows())
-        try:
-            for step in steps:
-                plain = step.read(key, plain)
-        except Untranslatable as error:
-            raise UnsupportedSnapshot(
-                f"the snapshot has {error} in the table {key[1:]!r}, which needs a newer release "
-                f"on this server and all others"
-            ) from None
-        return _value(dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX), kind)
 
-    return read
+def _read_item(
+    written: ActiveSchema | None,
+    cluster: ActiveSchema | None,
+    own: Schemas,
+    item: bytes,
+    *,
+    kind: Any,
+    key: str,
+) -> Any:
+    """Read a head or a part of a table, by its type and the key of its schema."""
+    if item.startswith(cbor2.dumps(OWN_SCHEMA), 1):
+        written = active_of(_value(item, PLAIN)[1], cluster.recorded if cluster else own)
+    elif not any(one is not None and one.changes(key) for one in (written, cluster)):
+        return _value(item, _InColumns(kind))
+    plain = _value(item, _AsRows())
+    # Other servers may accept a backup that fits the cluster. So one that cannot read it must stop.
+    for step, refusal in ((written, UnsupportedSnapshot), (cluster, MachineTooOld)):
+        try:
+            plain = plain if step is None else step.read(key, plain)
+        except Untranslatable as error:
+            raise refusal(needed_by_data(error, f"the table {key[1:]!r}")) from None
+    return _value(dumps(plain, PLAIN, bytes_max=ITEM_BYTES_MAX), kind)
 
 
 def parts_by_table(snapshot: bytes) -> dict[str, list[Any]]:

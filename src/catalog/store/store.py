@@ -27,14 +27,29 @@ from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net
 from catalog.store.query import Query, request_for
 from catalog.store.restore import PENDING_RESTORE
 from catalog.store.schema import Declarations, FeatureSet, check_result
-from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks, types_of
+from catalog.store.snapshot import (
+    HEAD_SUFFIX,
+    Image,
+    Summary,
+    changed_key,
+    image_reader,
+    snapshot_chunks,
+    types_of,
+)
 from catalog.store.topics import WHOLE_STORE, Topic
 from catalog.store.transactions import Compound, parts_of
-from catalog.store.versions import active_of, describe, higher
+from catalog.store.versions import active_of, describe, higher, unsupported
 from catalog.store.write import CommandFormat, TooNew
 from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.active_schema import UNTIL_ALL, ActiveSchema, release_of, result_key
+from quorum.objects.active_schema import (
+    UNTIL_ALL,
+    ActiveSchema,
+    needed_by_data,
+    result_key,
+    stopped_by_data,
+    stored_key,
+)
 from quorum.objects.translation import Untranslatable
 
 if TYPE_CHECKING:
@@ -73,9 +88,8 @@ class ReplicatedStore(Store):
         results = {result_key(tag): kind.RESULT for tag, kind in schema.commands.items()}
         kinds = {**schema.commands, **results, **types_of(self._contents.values())}
         self.schemas = {key: schema_of(kinds[key]) for key in sorted(kinds)}
-        self._release = release_of(self.schemas)
-        self._set_versions({})
         self._set_schemas(b"")
+        self._set_versions({})
 
     # Queries.
 
@@ -177,6 +191,9 @@ class ReplicatedStore(Store):
             return self.schema.decode(payload, active=self.active)
         except ProtocolError as error:
             raise_if_local(error)
+            if isinstance(error.__cause__, Untranslatable):
+                why = needed_by_data(error.__cause__, f"log entry {index}")
+                raise stopped_by_data(why) from None
             raise MachineTooOld(_stopped(f"it cannot read log entry {index} ({error})")) from error
 
     def _apply(self, command: Command[Any]) -> Applied:
@@ -245,9 +262,16 @@ class ReplicatedStore(Store):
     @property
     def is_active(self) -> bool:
         """True if the cluster uses the versions and the schemas of this release."""
-        if self.active is None or self.active.release != self._release:
+        if self.active is None or not self.active.is_current:
             return False
         return not higher(self.supported, self.recorded_versions)
+
+    @property
+    def drops_data(self) -> bool:
+        """True if this release lacks a stored field by declaration, or a table that has no rows."""
+        if self.active is None or self.active.is_own:
+            return False
+        return self.active.drops_values or self._lacks_table
 
     def entry_of(self, command: Command[Any], payload: bytes) -> bytes:
         """Return a decoded request as a log entry that all servers can apply.
@@ -264,18 +288,22 @@ class ReplicatedStore(Store):
 
     def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
         """See `Store.raise_versions`."""
-        if missing := higher(versions, self.supported):
+        if missing := unsupported(versions, self.supported):
             why = f"from entry {self.applied} on the cluster uses {describe(missing)}"
             raise MachineTooOld(_stopped(why))
         if self.active is not None:
             self._changed[WHOLE_STORE] = None
         if active := active_of(schemas, self.schemas):
-            active.check(self.active)
+            if why := changed_key(self.tables.values(), active):
+                raise stopped_by_data(why)
+            active.check_follows(self.active)
             self._set_schemas(schemas)
         self._set_versions({**self.recorded_versions, **higher(versions, self.recorded_versions)})
 
     def _set_schemas(self, recorded: bytes) -> None:
         self._recorded_schemas, self.active = recorded, active_of(recorded, self.schemas)
+        unknown = self.active.recorded.keys() - self.schemas.keys() if self.active else ()
+        self._lacks_table = any(key.endswith(HEAD_SUFFIX) for key in unknown)
 
     def _set_versions(self, recorded: Mapping[str, int]) -> None:
         self.recorded_versions = dict(sorted(recorded.items()))
@@ -285,7 +313,8 @@ class ReplicatedStore(Store):
         self._commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
         # By name, so that it does not matter in which order a server lists its features.
         for _, table in sorted(self.tables.items()):
-            if self.version(self.feature_of(table)):
+            is_recorded = self.active is None or stored_key(table.name) in self.active
+            if is_recorded and self.version(self.feature_of(table)):
                 for other, trigger in table.change_triggers:
                     self._change_triggers.setdefault(other, []).append(trigger)
                 for other, trigger in table.commit_triggers:
@@ -374,8 +403,8 @@ class ReplicatedStore(Store):
         self.applied, self.clock = image.summary.applied, image.summary.clock
         self.clock_lead = image.summary.clock_lead
         self._set_contents(image.contents)
-        self._set_versions(image.summary.versions)
         self._set_schemas(image.summary.schemas)
+        self._set_versions(image.summary.versions)
         self.restored += 1
         self._watchers.notify_all()
 

@@ -232,7 +232,7 @@ class Rows(Content[Row]):
         row = arrived(row, kind, kind.__name__, compare=not is_ours(kind))
         if active is None or active.is_own or key not in active:
             return row
-        ((_, plain),) = active.project(key, [(0, unstructure(row))])
+        ((_, plain),) = active.without_new_fields(key, [(0, unstructure(row))])
         return loads(dumps(plain, PLAIN), self.table.row)
 
     def _is_unchanged(self, old: Row, new: Row) -> bool:

@@ -6,6 +6,7 @@ has a version of its own:
 
 * Changed behaviour of an existing command or trigger must depend on `db.version(feature)`.
 * A feature that is new to the cluster has the version 0 at first, and its triggers do not run.
+* A release may lack a whole feature, as long as no stored row and no entry needs it.
 * A version is never lowered. Before the first entry, each feature counts as version 1.
 """
 
@@ -61,6 +62,11 @@ def _parsed(data: bytes, own: tuple[tuple[str, Schema], ...]) -> ActiveSchema:
 def higher(versions: Mapping[str, int], than: Mapping[str, int]) -> dict[str, int]:
     """Return the versions that are above those in `than`, sorted by feature."""
     return {name: one for name, one in sorted(versions.items()) if one > than.get(name, 0)}
+
+
+def unsupported(versions: Mapping[str, int], supported: Mapping[str, int]) -> dict[str, int]:
+    """Return the versions that a release has too old a feature for. It may lack a feature."""
+    return {name: one for name, one in higher(versions, supported).items() if name in supported}
 
 
 def describe(versions: Mapping[str, int]) -> str:

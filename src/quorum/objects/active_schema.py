@@ -5,15 +5,17 @@ This is the one rule for releases, of replicated objects and of the features of 
 Annotations do not say which fields are new. So the log records the schemas of a release: at first
 those of the oldest founder, and then those of each release that all servers run (see
 `quorum.calls.releases`). Meanwhile all releases write commands, results and snapshots in the
-recorded schemas. A newer release leaves out the fields that it has added, and refuses values that
-the older one could not read. A release that would read stored values differently does not run.
-Neither does one that lacks anything recorded, be it older or newer: the others may use that at any
-time, and all servers with this release would then stop at once.
+recorded schemas. A release leaves out the fields that it has added, and refuses calls that the
+recorded release could not read.
+
+A release may also lack commands, fields or members that are recorded, because it has removed them
+or is an older one. That alone stops no server. A server stops only at a log entry or a snapshot
+with a value that it would lose (see `quorum.objects.translation`), and names that value.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
 from hashlib import sha256
@@ -23,7 +25,7 @@ import cbor2
 
 from quorum.errors import MachineTooOld
 from quorum.objects.schema import Schema
-from quorum.objects.translation import Translator, Untranslatable
+from quorum.objects.translation import Purpose, Translator, Untranslatable
 
 Schemas: TypeAlias = Mapping[str, Schema]
 """The schemas of a class: of its `STATE`, of each command's arguments, and of each `result_key`."""
@@ -37,15 +39,6 @@ UNTIL_ALL: Final = (
 )
 """The advice for a call that uses something new."""
 
-_LOST: Final = {
-    "field": "is missing",
-    "required field": "is missing",
-    "member": "has lost one of its possible values",
-    "value": "has another value for a member of its enum",
-    "type": "has another type",
-}
-"""The problem with each kind of `Difference` that only the recorded release has."""
-
 
 def result_key(command: str) -> str:
     """Return the key of the schema of a command's result."""
@@ -55,10 +48,6 @@ def result_key(command: str) -> str:
 def stored_key(name: str) -> str:
     """Return the key of the schema of one part of a state, such as a table."""
     return f".{name}"
-
-
-def _is_stored(key: str) -> bool:
-    return key == STATE or key.startswith(stored_key(""))
 
 
 def release_of(schemas: Schemas, versions: object = None) -> int:
@@ -76,15 +65,19 @@ def encode_schemas(schemas: Schemas) -> bytes:
     return cbor2.dumps({key: schema.to_plain() for key, schema in schemas.items()})
 
 
-def _refusal(key: str, place: str, problem: str, *, is_backup: bool) -> MachineTooOld:
-    where = f"`{key.removeprefix('.')}`" if key else "the state"
-    what = f"`{place.lstrip('[].')}` in {where}" if place else where
-    if is_backup:
-        return MachineTooOld(f"in this release {what} {problem}")
-    return MachineTooOld(
-        f"in this release {what} {problem}. This server stops, and its data is intact: start it "
-        f"with the release that the cluster has activated, or with one that only adds to that"
+def needed_by_data(error: Untranslatable, where: str) -> str:
+    """Return why this release cannot read some stored data, and what the user can do."""
+    if error.is_absent:
+        return f"{where} has {error}: give that field a default that is the same each time"
+    return (
+        f"{where} has {error}, which this release would lose: run a release that can read it, or "
+        f"declare a renamed or dropped field with `@former_fields`"
     )
+
+
+def stopped_by_data(why: str) -> MachineTooOld:
+    """Return the error with which a server stops, because its release cannot read something."""
+    return MachineTooOld(f"this server stops with its data intact, because {why}")
 
 
 class ActiveSchema:
@@ -98,8 +91,11 @@ class ActiveSchema:
         recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
         self.recorded, self._own = recorded, own
         shared = recorded.keys() & own.keys()
-        self._writers = {key: Translator(own[key], recorded[key]) for key in shared}
-        self._readers = {key: Translator(recorded[key], own[key]) for key in shared}
+        self._writers = {key: Translator(own[key], recorded[key], Purpose.WRITE) for key in shared}
+        self._readers = {key: Translator(recorded[key], own[key], Purpose.READ) for key in shared}
+        self._projectors = {
+            key: Translator(own[key], recorded[key], Purpose.PROJECT) for key in shared
+        }
 
     def __contains__(self, key: str) -> bool:
         return key in self._writers
@@ -109,41 +105,51 @@ class ActiveSchema:
         """The `release_of` the recorded schemas."""
         return release_of(self.recorded)
 
-    def check(self, previous: ActiveSchema | None = None, *, is_backup: bool = False) -> None:
-        """Raise `MachineTooOld` unless this release has all of the recorded one, unchanged.
+    @cached_property
+    def is_current(self) -> bool:
+        """True if these are the schemas of this release, apart from what a factory has made."""
+        if self.is_own or self.release != release_of(self._own):
+            return self.is_own
+        found = (one for writer in self._writers.values() for one in writer.differences())
+        return not any(one.fields and not one.fields[0].from_factory for one in found)
 
-        `previous` was active before. The fields that it lacks were filled with our defaults.
-        Of a backup, only the parts of the state that both have count: its commands never run.
+    @cached_property
+    def drops_values(self) -> bool:
+        """True if this release drops a stored field, so that its state differs by intention."""
+        stored = (key for key in self._readers if key == STATE or key.startswith(stored_key("")))
+        found = (one for key in stored for one in self._readers[key].differences())
+        return any(one.kind == "dropped" for one in found)
+
+    def check_follows(self, previous: ActiveSchema | None) -> None:
+        """Raise `MachineTooOld` if we have filled a new field with another default than this has.
+
+        While `previous` was active, the stored values lacked that field.
         """
-        for key in () if self.is_own else sorted(self.recorded):
-            is_shared_state = _is_stored(key) and key in self
-            if key.endswith(result_key("")) or (is_backup and not is_shared_state):
+        for key in sorted(self._writers) if previous and not self.is_own else ():
+            if key.endswith(result_key("")) or previous is None or key not in previous:
                 continue
-            for place, problem in self._unsafe_changes(key, previous, replays=not is_backup):
-                raise _refusal(key, place, problem, is_backup=is_backup)
+            added = previous._writers[key].differences()  # noqa: SLF001 - of the same class
+            filled = {one.place for one in added if one.kind == "field"}
+            # A default that is an object may only have gained fields, in either direction.
+            filled &= {one.place for one in self._readers[key].differences() if one.fields}
+            for place, _, fields in self._writers[key].differences():
+                if fields and place in filled and (default := fields[1].default):
+                    raise stopped_by_data(
+                        f"the log gives the older values of `{(key + place).strip('.')}` the "
+                        f"default {cbor2.loads(default)!r:.60}, and this release has another one: "
+                        f"run the old release once"
+                    )
 
-    def _unsafe_changes(
-        self, key: str, previous: ActiveSchema | None, *, replays: bool
-    ) -> Iterator[tuple[str, str]]:
-        if key not in self:
-            yield "", "is missing"
-            return
-        filled = previous._places(key, "field") if previous and key in previous else set()  # noqa: SLF001
-        lost, gained = self._readers[key].differences(), self._writers[key].differences()
-        yield from ((one.place, _LOST[one.kind]) for one in lost if one.kind in _LOST)
-        # A default that is an object may only have gained fields, in either direction.
-        changed = {one.place for one in lost if one.kind == "default"}
-        for place, kind, fields in gained:
-            if kind == "required field":
-                yield place, "is new, and lacks a default that is the same each time"
-            elif fields and fields[0].default and fields[1].default and place in changed:
-                is_constant = replays and _is_stored(key) and not fields[0].from_factory
-                if is_constant or place in filled:
-                    recorded = f"{cbor2.loads(fields[1].default)!r:.60}"
-                    yield place, f"has another default than {recorded}, which would change data"
-
-    def _places(self, key: str, kind: str) -> set[str]:
-        return {each.place for each in self._writers[key].differences() if each.kind == kind}
+    def initial_state(self, plain: dict[str, Any]) -> Any:
+        """Return a new object as the recorded release would begin: with the defaults of that."""
+        ours, theirs = (it[STATE].nodes[it[STATE].root[0]] for it in (self._own, self.recorded))
+        defaults = {
+            name: cbor2.loads(field.default)
+            for name, field in theirs.fields.items()
+            if field.default and name in plain
+            if cbor2.dumps(plain[name]) == ours.fields[name].default
+        }
+        return self.read(STATE, self.write(STATE, plain) | defaults)
 
     def changes(self, key: str) -> bool:
         """Return whether this release has another schema for these values than the recorded one."""
@@ -155,10 +161,15 @@ class ActiveSchema:
 
     def project(self, key: str, plain: Any) -> Any:
         """Like `write`, but leave out new fields with any value, and keep what does not fit."""
+        if not self.is_own and key in self:
+            with suppress(Untranslatable):
+                return self._projectors[key].translate(plain)
+        return plain
+
+    def without_new_fields(self, key: str, plain: Any) -> Any:
+        """Return a value of this release without the fields that the recorded one lacks."""
         with suppress(Untranslatable):
-            return self.write(key, plain)
-        with suppress(Untranslatable):
-            return Translator(None, self.recorded[key]).translate(plain)
+            return self.read(key, self._projectors[key].translate(plain))
         return plain
 
     def read(self, key: str, plain: Any) -> Any:

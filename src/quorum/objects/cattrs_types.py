@@ -103,6 +103,7 @@ class Converter(Cbor2Converter):
         self._register(_is_untyped_list, lambda _: _list_hooks(untyped))
         self.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
         self._register(_is_dict, self._dict_hooks)
+        self.register_structure_hook_factory(_is_set, self._set_hook)
         self._register(_is_deque, self._deque_hooks)
         self.register_unstructure_hook_func(
             lambda kind: kind is tuple, lambda value: UntypedTuple(map(untyped.plain, value))
@@ -229,6 +230,10 @@ class Converter(Cbor2Converter):
             items = items._replace(typed=lambda it: {k: typed(v) for k, v in it.items()})
         is_implied = get_origin(kind) is defaultdict and not _is_untyped(value)
         return dict_hooks(items, cache(lambda: self._hooks(value)), value if is_implied else None)
+
+    def _set_hook(self, kind: Any) -> Callable[[Any, Any], Any]:
+        items = self._hooks(GenericAlias(list, get_args(kind) or (Any,)))
+        return lambda plain, _: as_set(get_origin(kind) or kind, items.typed(plain))
 
     def _deque_hooks(self, kind: Any) -> Hooks:
         return deque_hooks(self._hooks(GenericAlias(list, get_args(kind) or (Any,))))
@@ -411,6 +416,18 @@ def _list_hooks(item: Hooks) -> Hooks:
 
 def _is_dict(kind: Any) -> bool:
     return (get_origin(kind) or kind) in (dict, defaultdict, StoredDefaultDict)
+
+
+def _is_set(kind: Any) -> bool:
+    return (get_origin(kind) or kind) in (set, frozenset)
+
+
+def as_set(kind: Any, items: list[Any]) -> Any:
+    """Return a set of these items. An older release may have stored them as a list."""
+    made = kind(items)
+    if len(made) < len(items):
+        raise ValueError(f"a set would lose the repeated items of {items!r:.100}")
+    return made
 
 
 def _is_deque(kind: Any) -> bool:

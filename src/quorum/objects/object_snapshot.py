@@ -14,7 +14,14 @@ import cbor2
 
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.active_schema import STATE, ActiveSchema, Schemas, encode_schemas
+from quorum.objects.active_schema import (
+    STATE,
+    ActiveSchema,
+    Schemas,
+    encode_schemas,
+    needed_by_data,
+    stopped_by_data,
+)
 from quorum.objects.columns import Column, Columns, column_of, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.interruptible import Interruptible, dumps
@@ -34,7 +41,7 @@ _SCHEMA_KEY: Final = "schema"
 """The key of the active schema."""
 
 _WRITER_KEY: Final = "writer"
-"""The key of the writer's own schema, which stands in while the cluster has recorded none."""
+"""The key of the writer's own schema, if the cluster has recorded none that fits the state."""
 
 
 class ObjectSnapshots:
@@ -61,19 +68,19 @@ class ObjectSnapshots:
                 f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
             ) from None
 
-    def translated(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> Column:
-        """Return the object as a single row, in the active schema.
-
-        If the state does not fit that schema, `strict` raises `Untranslatable`. Otherwise it is
-        written in full, which only this release can read.
-        """
+    def translated(self, state: object, schema: ActiveSchema | None) -> Column:
+        """Return the object as a single row in the active schema, or raise `Untranslatable`."""
         plain = self._form.plain(state)
-        try:
-            return column_of(plain if schema is None else schema.write(STATE, plain))
-        except Untranslatable:
-            if strict:
-                raise
-        return column_of(plain)
+        return column_of(plain if schema is None else schema.write(STATE, plain))
+
+    def with_recorded_defaults(self, state: object, schema: ActiveSchema) -> Any:
+        """Return a new object with the defaults that the cluster has begun with."""
+        plain = self._form.plain(state)
+        with suppress(Untranslatable):  # then the comparison of the servers finds the difference
+            initial = self._form.typed(schema.initial_state(plain))
+            if self.encode_shared(initial, None) != self.encode_shared(state, None):
+                return initial
+        return state
 
     def encode_shared(self, state: object, schema: ActiveSchema | None) -> bytes:
         """Return only the fields that the active schema has, whatever values the others have."""
@@ -86,8 +93,9 @@ class ObjectSnapshots:
         data = b"".join(chunks)
         try:
             return self._decode(data)
-        except MachineTooOld:
-            raise
+        except Untranslatable as error:
+            why = needed_by_data(error, f"the stored {self._name}")
+            raise stopped_by_data(why) from None
         except Exception as error:
             raise_if_local(error)
             raise MachineTooOld(
@@ -97,21 +105,35 @@ class ObjectSnapshots:
             ) from error
 
     def _encode(
-        self, column: Column, schema: ActiveSchema | None, shared: list[list[Place]]
+        self,
+        column: Column,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        *,
+        fits_schema: bool = True,
     ) -> bytes:
-        if schema is None:
-            head = {_WRITER_KEY: encode_schemas({STATE: self.schemas[STATE]})}
-        else:
-            head = {_SCHEMA_KEY: schema.data}
+        head = {} if schema is None else {_SCHEMA_KEY: schema.data}
+        if schema is None or not fits_schema:
+            head[_WRITER_KEY] = encode_schemas({STATE: self.schemas[STATE]})
         return dumps({**head, _STATE_KEY: column}) + (dumps(shared) if shared else b"")
+
+    def _encode_row(
+        self, state: object, schema: ActiveSchema | None, shared: list[list[Place]], *, strict: bool
+    ) -> bytes:
+        """Encode the state in the active schema, or else, unless `strict`, in our own."""
+        try:
+            return self._encode(self.translated(state, schema), schema, shared)
+        except Untranslatable as error:
+            if strict and not error.is_absent:
+                raise
+        return self._encode(self.translated(state, None), schema, shared, fits_schema=False)
 
     def _decode(self, data: bytes) -> tuple[Any, ActiveSchema | None]:
         with Interruptible(data) as source:
             found, schema = cbor2.load(source, max_depth=_CBOR_DEPTH_MAX), None
             if _SCHEMA_KEY in found:
                 written = schema = ActiveSchema(found[_SCHEMA_KEY], self.schemas)
-                schema.check()
-            else:
+            if _WRITER_KEY in found:
                 written = ActiveSchema(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
             if written.changes(STATE):
                 state = self._form.typed(written.read(STATE, plain_of(found[_STATE_KEY])))
@@ -131,12 +153,12 @@ class ObjectSnapshots:
                     _compare(state, self._decode(data)[0], shared)
                 return data
         try:
-            data = self._encode(self.translated(state, schema, strict=strict), schema, shared)
+            data = self._encode_row(state, schema, shared, strict=strict)
             copy, _ = self._decode(data)
         except Untranslatable as error:
             raise ValueError(
                 f"the older release could not read {error}: before the upgrade, commands must not "
-                f"change new fields (see `changed` of `quorum.command`)"
+                f"change new fields (see `Moment.version`)"
             ) from None
         except Exception as error:
             place = self._failing_field(state)

@@ -20,8 +20,8 @@ commands of its own is a part of the machine: in the log they are called `field.
 **Releases.** Everything is written in the schema that the cluster has recorded (see
 `quorum.objects.active_schema`). A new version calls the methods marked with `@migration`.
 
-**An unknown command, argument or field** stops the server, because skipping it would make this
-replica diverge.
+**A log entry with an unknown command or value** stops the server, because skipping it would make
+this replica diverge.
 """
 
 from __future__ import annotations
@@ -47,8 +47,10 @@ from quorum.objects.active_schema import (
     UNTIL_ALL,
     ActiveSchema,
     encode_schemas,
+    needed_by_data,
     release_of,
     result_key,
+    stopped_by_data,
 )
 from quorum.objects.batch_format import split_calls
 from quorum.objects.commands import (
@@ -108,6 +110,8 @@ class Replicated(StateMachine, Generic[S]):
         self.state: S = state
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self._initial = state
+        self._is_unchanged = True
+        """True until a command, a migration or a snapshot has reached the object."""
         self.state_type = _generic_class(state)
         """The object's class with its type arguments, which a restored object does not know."""
         self.active = 1
@@ -130,7 +134,6 @@ class Replicated(StateMachine, Generic[S]):
         self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
-        self._schemas_digest = release_of(self.schemas)
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
         sources = [source_of(method) for _, _, method in self.migrations]
@@ -239,8 +242,7 @@ class Replicated(StateMachine, Generic[S]):
     def is_active(self) -> bool:
         """True if the cluster uses the version and the schemas of this release."""
         schema = self.schema
-        is_recorded = schema is not None and schema.release == self._schemas_digest
-        return is_recorded and self.active == self.version
+        return schema is not None and schema.is_current and self.active == self.version
 
     @property
     def is_new(self) -> bool:
@@ -257,6 +259,7 @@ class Replicated(StateMachine, Generic[S]):
 
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
+        self._is_unchanged = False
         self._migrate(self.state, version)
 
     def rehearsal(self, version: int) -> Callable[[], None] | None:
@@ -283,12 +286,13 @@ class Replicated(StateMachine, Generic[S]):
         That may change a part which the release of the backup did not have. The new cluster then
         records a schema of its own, as after a bootstrap.
         """
+        self._is_unchanged = False
         moment = Moment(index, stamp / 1000, self.active)
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
                 context_of(Running(moment)).run(method, moment)
         try:
-            self._snapshots.translated(self.state, self.schema, strict=True)
+            self._snapshots.translated(self.state, self.schema)
         except Untranslatable:
             self.schema = None
 
@@ -308,8 +312,10 @@ class Replicated(StateMachine, Generic[S]):
 
     @property
     def digest_format(self) -> bytes:
-        """This release's own schema, while none is active."""
-        return encode_schemas({STATE: self.schemas[STATE]}) if self.schema is None else b""
+        """This release's own schema, while none is active or this release drops stored values."""
+        schema = self.schema
+        is_comparable = schema is not None and not schema.drops_values
+        return b"" if is_comparable else encode_schemas({STATE: self.schemas[STATE]})
 
     def is_large(self) -> bool:
         """See `StateMachine.is_large`."""
@@ -331,12 +337,16 @@ class Replicated(StateMachine, Generic[S]):
 
     def _install(self, state: S, schema: ActiveSchema | None) -> None:
         self.state, self.schema, self._former = state, schema, None
+        self._is_unchanged = False
 
     def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
         """Return the schema that an entry carries. Of commands, a version's first records it."""
         schema = ActiveSchema(data, self.schemas)
         if replace or self.schema is None:
-            schema.check(self.schema or self._former)
+            schema.check_follows(self.schema or self._former)
+            if self._is_unchanged and schema.changes(STATE):
+                self.state = self._snapshots.with_recorded_defaults(self.state, schema)
+            self._is_unchanged = False
             self.schema, self._former = schema, None
         return schema
 
@@ -355,6 +365,29 @@ class Replicated(StateMachine, Generic[S]):
             with suppress(Untranslatable):
                 plain = self.schema.write(result_key(name), plain)
         return dumps_with_tuples(plain)
+
+    def _read_call(
+        self, name: str, plain: dict[str, Any], schema: ActiveSchema | None, index: Index
+    ) -> tuple[_Found, dict[str, Any]]:
+        """Return the command and the arguments of a logged call, or raise `MachineTooOld`."""
+        try:
+            if (found := self._commands.get(name)) is not None:
+                plain = plain if schema is None else schema.read(name, plain)
+                return found, found.command.arguments(plain)
+            why = (
+                f"entry {index} asks for {name!r}, which {type(self.state).__name__} does not "
+                f"have: run a release that has it, or give a renamed method its old name with "
+                f"`@command(name={name!r})`"
+            )
+        except Untranslatable as error:
+            why = needed_by_data(error, f"the call of {name!r} in entry {index}")
+        except Exception as error:  # noqa: BLE001 - reported as MachineTooOld
+            raise_if_local(error)
+            why = (
+                f"entry {index} asks for {self._commands[name].command} with {plain!r:.200}, which "
+                f"it does not take, {error!r:.200}: run a release that takes these arguments"
+            )
+        raise stopped_by_data(why)
 
     def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
         calls = split_calls(payload)
@@ -387,25 +420,8 @@ class Replicated(StateMachine, Generic[S]):
             return Failed("this is not an encoded method call: use `Replica.do`")
         if carried and not name:  # see `encode_schema`
             return b""
-        known = self._commands.get(name)
-        if known is None:
-            raise MachineTooOld(
-                f"entry {index} asks for {name!r}, which {type(self.state).__name__} does "
-                f"not have; this server stops before it. If others run a newer release, install it "
-                f"here. If the method was "
-                f"renamed, keep its name in the log: `@command(name={name!r})`"
-            )
-        path, command, attribute = known
-        try:
-            arguments = command.arguments(plain if schema is None else schema.read(name, plain))
-        except Exception as error:
-            raise_if_local(error)
-            raise MachineTooOld(
-                f"entry {index} asks for {command} with {plain!r:.200}, which it does not "
-                f"take, {error!r:.200}; this server stops before it. If others run a newer "
-                f"release, install it here. "
-                f"Else keep their names and types, and give new ones a default"
-            ) from error
+        self._is_unchanged = False
+        (path, command, attribute), arguments = self._read_call(name, plain, schema, index)
         moment = Moment(index, stamp / 1000, self.active) if command.uses_moment else NOW
         if command.moment is not None:
             arguments[command.moment] = moment

@@ -34,6 +34,7 @@ import cbor2
 
 from quorum.objects.cattrs_types import CONVERTER, Converter
 from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.former_fields import former_fields_of
 from quorum.objects.object_graph import field_names
 from quorum.objects.records import (
     constant,
@@ -76,6 +77,8 @@ class Node(NamedTuple):
     """The members of an enum or a `Literal`, in CBOR."""
     names: Sequence[str] = ()
     """The names of an enum's members or a `NamedTuple`'s items. They show if one has moved."""
+    former: Mapping[str, str | None] = {}
+    """The `former_fields` of a record. They are encoded in place of `names`, which 0.3 ignores."""
 
 
 @attrs.frozen(eq=False)
@@ -105,17 +108,7 @@ class Schema:
     def from_plain(cls, plain: Any) -> Schema:
         """Read what `to_plain` has returned, after a round trip through CBOR."""
         root, rows = plain
-        nodes = [
-            Node(
-                kind,
-                tuple(map(tuple, parts)),
-                {name: Field(tuple(each), default) for name, (each, default) in fields.items()},
-                values,
-                names,
-            )
-            for kind, parts, fields, values, *names in rows
-        ]
-        return cls(tuple(root), nodes)
+        return cls(tuple(root), [_node_from_plain(*row) for row in rows])
 
     def to_plain(self) -> Any:
         """Return a value that CBOR can encode."""
@@ -135,11 +128,20 @@ class Schema:
         def of_fields(fields: Mapping[str, Field]) -> Any:
             return {name: (each.type, of_default(each.default)) for name, each in fields.items()}
 
+        def last(node: Node) -> Sequence[object]:
+            return [node.former] if node.former else node.names
+
         rows = [
-            (each.kind, each.parts, of_fields(each.fields), each.values, *each.names)
+            (each.kind, each.parts, of_fields(each.fields), each.values, *last(each))
             for each in self.nodes
         ]
         return self.root, rows
+
+
+def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any) -> Node:
+    fields = {name: Field(tuple(each), default) for name, (each, default) in fields.items()}
+    node = Node(kind, tuple(map(tuple, parts)), fields, values)
+    return node._replace(former=dict(*last)) if kind == "record" else node._replace(names=last)
 
 
 class _Builder:
@@ -210,7 +212,7 @@ class _Builder:
         for name, default in field_defaults(origin).items():
             field = self.field(filled(hints.get(name, Any), held), default)
             fields[name] = field._replace(from_factory=has_factory(origin, name))
-        self.nodes[position] = Node("record", fields=fields)
+        self.nodes[position] = Node("record", fields=fields, former=former_fields_of(origin))
         return (position,)
 
     def _node(self, origin: Any, arguments: tuple[Any, ...]) -> Node:

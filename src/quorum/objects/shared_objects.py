@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Any, Final, TypeAlias
 
 from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.former_fields import former_fields_of
 from quorum.objects.object_graph import SCALARS, blocks, columns_of, field_names
 from quorum.objects.records import is_frozen
 
@@ -113,6 +114,11 @@ def _parts(value: Any) -> Iterable[tuple[str | int, Any]]:
     return enumerate(value) if isinstance(value, list | tuple | deque) else ()
 
 
+def _present_name(record: object, step: str | int) -> str:
+    """Return the name of a field, which may have had another one when the place was written."""
+    return former_fields_of(type(record)).get(str(step)) or str(step)
+
+
 class _Walker:
     """Follows places, and finds the key at a position of a dict in constant time."""
 
@@ -131,8 +137,8 @@ class _Walker:
         for step in place:
             if field_names(value.__class__) is None:
                 value = value[self.key(value, step)]
-            elif step in (field_names(value.__class__) or ()):
-                value = getattr(value, str(step))
+            elif (name := _present_name(value, step)) in (field_names(value.__class__) or ()):
+                value = getattr(value, name)
             else:
                 raise AttributeError(step)
         return value
@@ -143,7 +149,7 @@ class _Walker:
         if rest:
             value = self.put(self.get(holder, (step,)), rest, value)
         if field_names(holder.__class__) is not None:
-            object.__setattr__(holder, str(step), value)
+            object.__setattr__(holder, _present_name(holder, step), value)
         elif isinstance(holder, tuple):
             items = (value if at == step else item for at, item in enumerate(holder))
             return tuple.__new__(type(holder), items)

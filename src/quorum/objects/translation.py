@@ -1,14 +1,21 @@
 """Translates encoded values from the schema of one release to that of another.
 
-The only change is that a field which the target does not know is left out, if it has its default.
-A reader that knows the field fills that default in again, so nothing is lost. Any other value that
-the target does not know cannot be translated. Values are plain: converted, but not yet CBOR.
+A translation loses nothing that the user has not declared:
+
+- A field that the target does not know is left out if it has its default. A reader that knows the
+  field fills that default in again.
+- A field is renamed or dropped as `@former_fields` says.
+- Any other value is kept if it means the same in the target. Otherwise it is `Untranslatable`.
+
+So whether two releases can work together depends on the values, not on the types alone. Values are
+plain: converted, but not yet CBOR.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import cbor2
@@ -39,43 +46,79 @@ _UNKNOWN: Final = Node("any")
 _NO_FIELD: Final = Field((), None)
 
 
-class Untranslatable(ValueError):
-    """The target schema has no place for a value."""
+_ABSENT: Final = object()
 
-    def __init__(self, value: Any) -> None:
+
+class Untranslatable(ValueError):
+    """The target schema has no place for a value, or needs a field that the value lacks."""
+
+    def __init__(self, value: Any, place: str = "") -> None:
         super().__init__()
         self.value = value
-        self.place = ""
+        self.place = place
         """The path of the value, like `.jobs[3].priority`."""
+
+    @property
+    def is_absent(self) -> bool:
+        """True if the target needs a field for which there is neither a value nor a default."""
+        return self.value is _ABSENT
 
     def __repr__(self) -> str:
         return f"an unknown value, {self}"
 
     def __str__(self) -> str:
-        return f"`{self.place.removeprefix('.'):.100}` = {self.value!r:.100}"
+        place = f"`{self.place.removeprefix('.'):.100}`"
+        return f"no value for {place}" if self.is_absent else f"{place} = {self.value!r:.100}"
+
+
+class Purpose(Enum):
+    """Why a value is translated. That decides about the fields which only one schema has."""
+
+    REQUEST = auto()
+    """A server reads a client's call. It fills in any default before it writes the log."""
+    READ = auto()
+    """A server reads stored data. All servers must fill in the same, so defaults must be fixed."""
+    WRITE = auto()
+    """A server stores data. It writes the fields that it lacks too, with their fixed defaults."""
+    PROJECT = auto()
+    """Like `WRITE`, but unknown fields are left out with any value, for a comparison of states."""
+    ANSWER = auto()
+    """A caller reads a result, and has no use for the fields that it does not know."""
 
 
 class Difference(NamedTuple):
     """Something in the source schema that is not in the target."""
 
     place: str
-    kind: Literal["field", "required field", "default", "member", "value", "type", "order"]
-    """A `field` has a fixed default. A `member` is one of an enum or of a union. `value` is that of
-    an enum's member."""
+    kind: Literal[
+        "field",
+        "required field",
+        "renamed",
+        "dropped",
+        "absent",
+        "default",
+        "member",
+        "value",
+        "type",
+        "order",
+    ]
+    """A `field` has a fixed default. `renamed` and `dropped` fields are declared. An `absent` one
+    is only in the target. A `member` is one of an enum or of a union. `value` is that of an enum's
+    member."""
     fields: tuple[Field, Field] | None = None
     """The field in the source and in the target, if its `default` differs."""
 
 
 class Translator:
-    """Translates values of the source schema to the target.
+    """Translates values of the source schema to the target. An answer has no source schema."""
 
-    Without a source, every unknown field is left out. That is only right for a result, whose
-    reader has no use for it, and for a comparison of states.
-    """
-
-    def __init__(self, source: Schema | None, target: Schema) -> None:
+    def __init__(
+        self, source: Schema | None, target: Schema, purpose: Purpose = Purpose.REQUEST
+    ) -> None:
         self._source, self._target = source or Schema((), ()), target
-        self._drops_any = source is None
+        self._purpose = purpose = Purpose.ANSWER if source is None else purpose
+        self._drops_any = purpose in (Purpose.PROJECT, Purpose.ANSWER)
+        self._fills = purpose in (Purpose.WRITE, Purpose.PROJECT)
         self._unchanged: dict[tuple[Type, Type], bool] = {}
 
     def translate(self, value: Any) -> Any:
@@ -95,12 +138,13 @@ class Translator:
         if label_of(value) in (DEQUE, DEFAULTDICT):
             return self._labelled(value, source, target)
         ours = _match(self._source, source, value) or _UNKNOWN
-        theirs = _match(self._target, target, value)
-        if theirs is None:
-            kinds = {self._source.nodes[each].kind for each in source}
-            others = {node.kind for each in target if _is_opaque(node := self._target.nodes[each])}
-            if ours is _UNKNOWN and (self._drops_any or kinds & others):
-                return value  # a date, for instance
+        theirs = _match(self._target, target, value) or self._record_for(value, source, target)
+        opaque = _opaque_kinds(self._source, source) if ours is _UNKNOWN else set()
+        if opaque & _opaque_kinds(self._target, target):
+            return value  # a date, for instance
+        if theirs is None and ours is _UNKNOWN and self._drops_any:
+            return value
+        if theirs is None or (opaque and theirs.kind != "any") or _has_moved(ours, theirs, value):
             raise Untranslatable(value)
         parts = ours.parts if ours.kind == theirs.kind else [()] * len(theirs.parts)
         match theirs.kind:
@@ -129,23 +173,55 @@ class Translator:
                 option = self._translate(option, (*ours.parts, (), ())[1], theirs.parts[1])
         return {label: [option, self._translate(items, source, target)]}
 
+    def _record_for(self, value: Any, source: Type, target: Type) -> Node | None:
+        """Return the target's class for a record that lacks a required field of it, if any.
+
+        That field may have another name here. If not, `_record` names it in its error.
+        """
+        if not isinstance(value, Mapping):
+            return None
+        ours, candidates = _match(self._source, source, value), _records(self._target, target)
+        for theirs in candidates:
+            if _fits(theirs, {_name_in(theirs, ours or _UNKNOWN, name): None for name in value}):
+                return theirs
+        is_same_class = len(candidates) == len(_records(self._source, source)) == 1
+        return candidates[0] if is_same_class and ours and ours.kind == "record" else None
+
     def _record(self, value: Mapping[str, Any], ours: Node, theirs: Node) -> dict[str, Any]:
-        translated = dict.fromkeys(name for name in theirs.fields if name in value)  # their order
+        fields, others = {}, {}
         for name, item in value.items():
             source, default, _ = ours.fields.get(name, _NO_FIELD)
-            if name in theirs.fields:
-                translated[name] = self._part(name, item, source, theirs.fields[name].type)
-            elif name == GIVEN and ours.kind == "record":
-                dropped = ours.fields.keys() - theirs.fields.keys()
-                if given := [each for each in item if each not in dropped]:
-                    translated[name] = given
+            if (new_name := _name_in(theirs, ours, name)) in theirs.fields:
+                fields[new_name] = self._part(name, item, source, theirs.fields[new_name].type)
+            elif name == GIVEN:
+                given = (_name_in(theirs, ours, each) for each in item)
+                if kept := sorted(one for one in given if one in theirs.fields or GIVEN in one):
+                    others[name] = kept
             elif ours.kind == "record" and name not in ours.fields:
-                translated[name] = item  # not a field, like the places of shared arguments
-            elif not self._drops_any and cbor2.dumps(item) != default:
-                error = Untranslatable(item)
-                error.place = f".{name}"
-                raise error
-        return translated
+                others[name] = item  # not a field, like the places of shared arguments
+            elif not (self._drops(theirs, name) or cbor2.dumps(item) == default):
+                raise Untranslatable(item, f".{name}")
+        for name, default in self._absent_fields(ours, theirs).items():
+            if name not in fields:
+                if not default:
+                    raise Untranslatable(_ABSENT, f".{name}")
+                fields[name] = cbor2.loads(default)
+        return {name: fields[name] for name in theirs.fields if name in fields} | others
+
+    def _drops(self, theirs: Node, name: str) -> bool:
+        """Return whether a field that the target lacks is left out, whatever value it has."""
+        return self._drops_any or (name in theirs.former and self._purpose is not Purpose.WRITE)
+
+    def _absent_fields(self, ours: Node, theirs: Node) -> dict[str, bytes | None]:
+        """Return the defaults of the target's own fields, except those that its reader fills in."""
+        if self._purpose in (Purpose.REQUEST, Purpose.ANSWER) or ours.kind != "record":
+            return {}
+        known = {_name_in(theirs, ours, name) for name in ours.fields}
+        return {
+            name: field.default
+            for name, field in theirs.fields.items()
+            if name not in known and (self._fills or not field.default)
+        }
 
     def _part(self, step: str | int | list[Any], value: Any, source: Type, target: Type) -> Any:
         """Translate a field (by its name), an item (by its position), or a key (in a list)."""
@@ -191,22 +267,26 @@ class Translator:
         pairs = zip(ours.names, ours.values, strict=False)
         if any(values.get(name, value) != value for name, value in pairs):
             yield Difference(place, "value")
-        items = zip(ours.names, theirs.names, strict=False) if ours.kind == "tuple" else ()
-        if any(name != other and name in theirs.names for name, other in items):
+        if ours.kind == "tuple" and _has_moved(ours, theirs, None):
             yield Difference(place, "type")
         shared = [name for name in ours.fields if name in theirs.fields]
         if shared != [name for name in theirs.fields if name in ours.fields]:
             yield Difference(place, "order")
         for source, target in zip(ours.parts, theirs.parts, strict=True):
             yield from self._differences(source, target, f"{place}[...]", seen)
-        for name, (source, default, _) in ours.fields.items():
-            inner = f"{place}.{name}"
-            if name not in theirs.fields:
-                yield Difference(inner, "field" if default else "required field")
+        for name in self._absent_fields(ours, theirs):
+            yield Difference(f"{place}.{name}", "absent")
+        for name, field in ours.fields.items():
+            inner, new_name = f"{place}.{name}", _name_in(theirs, ours, name)
+            if (other := theirs.fields.get(new_name)) is None:
+                undeclared: Any = "field" if field.default else "required field"
+                yield Difference(inner, "dropped" if name in theirs.former else undeclared)
                 continue
-            if theirs.fields[name].default not in (None, default):
-                yield Difference(inner, "default", (ours.fields[name], theirs.fields[name]))
-            yield from self._differences(source, theirs.fields[name].type, inner, seen)
+            if new_name != name:
+                yield Difference(inner, "renamed")
+            if other.default not in (None, field.default):
+                yield Difference(inner, "default", (field, other))
+            yield from self._differences(field.type, other.type, inner, seen)
 
     def _same_default(self, ours: Field, theirs: Field) -> bool:
         """Return True if the defaults differ only by new fields of a nested class."""
@@ -254,6 +334,38 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
     if max(map(len, (theirs.root, *fields, *parts))) > UNION_MEMBERS_MAX:
         return plain
     return Translator(theirs, own).translate(plain)
+
+
+def _name_in(theirs: Node, ours: Node, name: str) -> str:
+    """Return the name that the target has for a field, which either release may have renamed."""
+    if name in theirs.fields:
+        return name
+    older = (old for old, new in ours.former.items() if new == name and old in theirs.fields)
+    return theirs.former.get(name) or next(older, name)
+
+
+def _has_moved(ours: Node, theirs: Node, value: Any) -> bool:
+    """Return whether the target reads a value as another member of its enum, or swaps its items."""
+    if ours.kind != theirs.kind or not ours.names:
+        return False
+    if ours.kind == "tuple":
+        pairs = list(zip(ours.names, theirs.names, strict=False))
+    else:
+        meant = dict(zip(theirs.values, theirs.names, strict=False))
+        members = zip(ours.names, ours.values, strict=True)
+        pairs = [(name, meant.get(one, name)) for name, one in members if _has(ours, value, one)]
+    return any(old != new and (old in theirs.names or new in ours.names) for old, new in pairs)
+
+
+def _has(enum: Node, value: Any, member: bytes) -> bool:
+    """Return whether a value is this member of an enum, or has it among its flags."""
+    if enum.kind == "flags":
+        return bool(value & cbor2.loads(member))
+    return member == cbor2.dumps(value)
+
+
+def _records(schema: Schema, members: Type) -> list[Node]:
+    return [node for each in members if (node := schema.nodes[each]).kind == "record"]
 
 
 def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
@@ -308,6 +420,8 @@ def _has_tags(schema: Schema, node: Node, value: Mapping[str, Any]) -> bool:
     return True
 
 
-def _is_opaque(node: Node) -> bool:
-    """Return True for a scalar type that is encoded as another one, as a date is."""
-    return node.kind not in _SCALARS and not (node.parts or node.fields or node.values)
+def _opaque_kinds(schema: Schema, members: Type) -> set[str]:
+    """Return the scalar types that are encoded as another one, as a date is."""
+    nodes = (schema.nodes[each] for each in members)
+    kinds = {node.kind for node in nodes if not (node.parts or node.fields or node.values)}
+    return kinds - {*_SCALARS, "any", "record"}

@@ -18,7 +18,7 @@ from quorum.machine.state_machine import (
     snapshot_bytes,
     switch_version,
 )
-from quorum.objects.active_schema import STATE, ActiveSchema, encode_schemas, result_key
+from quorum.objects.active_schema import STATE, result_key
 from quorum.objects.object_snapshot import plain_fields
 from quorum.objects.replicated_object import Replicated, with_sessions
 from quorum.objects.translation import Translator
@@ -28,9 +28,11 @@ from quorum.testing.determinism import opened, state_bytes
 from quorum.testing.reference import without_sessions
 from quorum.trio.backup_file import open_backup
 
+_REMOVED: Final = "was removed or renamed: declare that with `@former_fields`"
+
 _LOST: Final = {
-    "field": "was removed or renamed: keep it",
-    "required field": "was removed or renamed: keep it",
+    "field": _REMOVED,
+    "required field": _REMOVED,
     "member": "has lost a member of its enum or union: keep it",
     "value": "has another value for a member of its enum: keep it, and add new members last",
     "type": "has another type: keep it, and add a field or an argument for the new type",
@@ -39,7 +41,6 @@ _LOST: Final = {
 
 _GAINED: Final = {
     "required field": "is new: give it a default that is the same each time",
-    "default": "has another default, which would change what was stored without it: keep it",
 }
 """The problem with each kind of `Difference` that only the new release has."""
 
@@ -55,10 +56,10 @@ def check_upgrade(
 
         check_upgrade(v1.Shop, v2.Shop, [encode(v1.Shop.order, "pear")])
 
-    It compares the fields, commands, arguments and results of two classes, and lists every change
-    that `docs/upgrades.md` does not allow. Then both releases apply the commands. They must
-    give the same results and reach the same state, and each must restore the other's snapshot. At
-    last the new release migrates that state, and takes a snapshot of it.
+    It compares the fields, commands, arguments and results of two classes, and lists each change
+    that a server would refuse for some stored data. Then both releases apply the commands. They
+    must give the same results and reach the same state, and each must restore the other's snapshot.
+    At last the new release migrates that state, and takes a snapshot of it.
 
     A command whose effect has changed is found only if one of `commands` shows the change.
 
@@ -107,7 +108,7 @@ def _object_of(machine: StateMachine) -> Replicated[Any] | None:
 def _unsafe_changes(old: Replicated[Any], new: Replicated[Any]) -> Iterator[str]:
     yield from _unsafe_types(old, new, STATE, "the state")
     for name in sorted(old.command_names - new.command_names):
-        yield f"the command `{name}` was removed: keep it, or keep its `@command(name=...)`"
+        yield f"the command `{name}` was removed: that is safe only if nobody calls it any more"
     for name in sorted(new.command_names):
         yield from _unsafe_command(old, new, name)
     for version, path, method in new.migrations:
@@ -153,7 +154,7 @@ def _rehearse(
         resume_version(machine, 1, 0)
         switch_version(machine, 1, version, 0)
         if (this := _object_of(machine)) and (older := _object_of(before)):
-            this.schema = ActiveSchema(encode_schemas(older.schemas), this.schemas)
+            this.apply(Entries(1, (1,), (0,), b"\x00", (older.encode_schema(),)))
     if not _are_alike(before, after, old, new):
         yield "the releases begin with different states: change the state in a migration"
         return
@@ -163,7 +164,7 @@ def _rehearse(
         if results[0] != results[1] or not _are_alike(before, after, old, new):
             yield (
                 f"{command[:100]!r} has another result or effect: keep the old one below version "
-                f"{version + 1} (see `changed` of `quorum.command`)"
+                f"{version + 1} (see `Moment.version`)"
             )
             return
     switch_version(after, version, after.version, len(commands) + 1)
@@ -185,7 +186,9 @@ def _are_alike(
 ) -> bool:
     """Return whether both states survive the other release, and are equal for the old one."""
     version, ours = before.version, snapshot_bytes(before)
-    if _object_of(after) and _fields(after) != _fields(before):
+    if (newer := _object_of(after)) and newer.schema and newer.schema.drops_values:
+        return bool(_restored(new, version, ours))  # the states differ by intention
+    if newer and _fields(after) != _fields(before):
         return False
     snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
     expected = state_bytes(_restored(old, version, ours))

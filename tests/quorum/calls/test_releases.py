@@ -210,18 +210,19 @@ async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, a
     assert ["first", "second", "third"] == await cluster.names()
 
 
-async def test_a_server_cannot_go_back_once_the_release_is_active(autojump_clock):
-    """The others may write a new value at any time, which would stop all old servers at once."""
+async def test_a_server_goes_back_until_the_data_needs_the_new_release(autojump_clock):
+    """The new release is active here, but at first nobody has used its fields."""
 
-    async def go_back() -> None:
+    async def go_back(job: NewJob) -> list[str]:
         async with background_tasks() as nursery:
             cluster = Cluster(nursery)
-            await (await cluster.start(Wider, *NAMES)).do(Wider.add, NewJob("first"))
+            await (await cluster.start(Wider, *NAMES)).do(Wider.add, job)
             await cluster.start(Old, "ann")
-            await trio.sleep(5)
+            return await cluster.names()
 
-    with pytest.raises(MachineTooOld, match="`paused` in the state is missing"):
-        await go_back()
+    assert ["first"] == await go_back(NewJob("first"))
+    with pytest.raises(MachineTooOld, match=r"priority` = 5, which this release would lose"):
+        await go_back(NewJob("first", priority=5))
 
 
 @pytest.mark.parametrize("new", [Wider, New])

@@ -329,7 +329,7 @@ def test_a_server_stops_before_what_it_does_not_know(payload, words):
 def test_a_server_stops_before_a_snapshot_that_it_does_not_know():
     """An unknown field must not be dropped silently."""
     machine = Replicated(Account())
-    with pytest.raises(MachineTooOld, match=r"closed.* install the newer release"):
+    with pytest.raises(MachineTooOld, match=r"`closed` = True, which this release would lose"):
         machine.restore(snapshot_bytes(Replicated(NewAccount(3, closed=True))))
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from attrs import Factory, define, field, make_class
 
-from quorum import MachineFailed, command, encode, migration
+from quorum import MachineFailed, command, encode, former_fields, migration
 from quorum.batteries import Lock
 from quorum.testing import check_upgrade
 
@@ -95,13 +95,17 @@ CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
         release(more=reset(since=2)),
         release(more=reset()),
         release(with_fee),
+        release(with_other_default),
+        release(total=(int, 1)),
+        former_fields(job="task")(release(job=None, task=(Job, Job()))),
+        former_fields(kind=None)(release(kind=None)),
         release(kind=(NewKind, NewKind.FAST)),
         release(more={"begin": migration(2)(lambda _: None)}, lock=(Lock, Factory(Lock))),
         release(more={"clear": migration(2)(lambda self: setattr(self, "total", 0))}),
     ],
 )
 def test_documented_changes_pass(new):
-    """They are those of the table in `docs/upgrades.md`."""
+    """They are those of the table in `docs/guides/changing-your-class.md`."""
     check_upgrade(Old, new, CALLS)
 
 
@@ -111,9 +115,7 @@ def test_documented_changes_pass(new):
         (release(job=None), "`job` in the state was removed or renamed"),
         (release(job=(RenamedJob, RenamedJob())), "`job.name` in the state was removed"),
         (release(total=(str, "")), "`total` in the state has another type"),
-        (release(total=(int, 1)), "`total` in the state has another default"),
         (release(marks={"name": "plus"}), "the command `add` was removed"),
-        (release(with_other_default), "`times` in the arguments of `add` has another default"),
         (release(without_times), "`times` in the arguments of `add` was removed"),
         (release(doubling), "has another result or effect"),
         (release(counting, calls=(int, 0)), "has another result or effect"),
