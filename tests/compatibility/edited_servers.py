@@ -16,6 +16,9 @@ import quorum
 from catalog.store.machine import machine_of
 from catalog.store.replica import StoreReplica
 from catalog.store.store import ReplicatedStore
+from catalog.store.versions import RaiseVersions, packed
+from catalog.store.write import encode
+from quorum.objects.commands import command_of
 from quorumkit.nursery import background_tasks
 
 CONFIG = quorum.Config(tail_entries=0, heartbeat=0.25)
@@ -72,6 +75,12 @@ class InClass:
     async def add(self, row: Any) -> None:
         await self._replica.do(self._add, row)
 
+    def activation(self) -> bytes:
+        return quorum.Replicated(self._kind()).encode_schema()
+
+    def encode(self, row: Any) -> bytes:
+        return self._replica._session.machine.encode_call((), command_of(self._add), [row], {})
+
     async def rows(self) -> list[Any]:
         return list(await self._replica.read(lambda it: list(it.rows.values())))
 
@@ -125,6 +134,12 @@ class InFeature:
         applied = await self._replica.propose(self._add(row))
         if not applied.ok:
             raise ValueError(applied.detail)
+
+    def activation(self) -> bytes:
+        return encode(RaiseVersions({}, packed(self._store.schemas)))
+
+    def encode(self, row: Any) -> bytes:
+        return self._store.entry_of(self._add(row), encode(self._add(row)))
 
     async def rows(self) -> list[Any]:
         await self.server.wait_leader()

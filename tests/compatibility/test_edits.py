@@ -18,7 +18,16 @@ import pytest
 import trio
 
 from catalog.rpc.codec import REQUEST, dumps, loads, loads_answer
-from quorum import ConfigError, MachineTooOld, Replicated, command, former_fields
+from quorum import (
+    ConfigError,
+    MachineTooOld,
+    Members,
+    MemoryNetwork,
+    MemoryStorage,
+    Replicated,
+    command,
+    former_fields,
+)
 from quorum.objects.commands import command_of
 from tests.compatibility.edited_servers import InClass, InFeature, Release, Servers
 from tests.compatibility.test_changes import attrs_row, dataclass_row, model_row
@@ -242,6 +251,24 @@ async def test_a_rollback_names_what_needs_the_new_release(
     await servers.stop("a")
     await servers.start(BASE, "a")
     await check(servers, "a", [], refusal)
+
+
+@both
+@pytest.mark.parametrize("name", ["rename a field", "drop a used field", "remove an unused field"])
+@pytest.mark.parametrize("backwards", [False, True], ids=["upgrade", "rollback"])
+async def test_a_call_may_cross_the_activation(autojump_clock, kind, name, backwards):
+    """It is encoded while the other release is active, and is applied when its own release is."""
+    old, new, stored, then, back, _ = EDITS[name]
+    before, after, fields = (new, old, back or stored) if backwards else (old, new, then)
+    server = kind(after)
+    storage = MemoryStorage(members=Members(voters=("a",)))
+    async with server.serve("a", storage=storage, links=MemoryNetwork().link("a")):
+        await trio.sleep(3)
+        await server.server.propose(kind(before).activation())
+        call = server.encode(after.row(name="a", **fields))
+        await server.server.propose(server.activation())
+        await server.server.propose(call)
+        assert [after.row(name="a", **fields)] == await server.rows()
 
 
 def counter(**fields: int) -> Any:

@@ -89,6 +89,12 @@ def log_replayed_from_new_defaults(patch):
     patch.setattr(ActiveSchema, "initial_state", lambda _self, plain: plain)
 
 
+@broken(Named(f"{EDITS}::test_a_call_may_cross_the_activation"))
+def call_logged_without_its_schema(patch):
+    """Logs a call with the names of the old release, which the next entry may replace."""
+    patch.setattr(ActiveSchema, "self_described", set())
+
+
 @broken(Named(f"{EDITS}::test_a_new_field_cannot_get_two_defaults"))
 def changed_default_accepted(patch):
     """Fills a new field of older values with another default than the other servers have."""

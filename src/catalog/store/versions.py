@@ -15,18 +15,15 @@ from __future__ import annotations
 import zlib
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import ClassVar, Final
+from typing import ClassVar
 
 from attrs import field, frozen
 
 from catalog.rpc.codec import MESSAGE_BYTES_MAX
 from catalog.store.command import Command
 from catalog.store.content import Store
-from quorum.objects.active_schema import ActiveSchema, Schemas, encode_schemas
+from quorum.objects.active_schema import PARSED_MAX, ActiveSchema, Schemas, encode_schemas
 from quorum.objects.schema import Schema
-
-PARSED_MAX: Final = 8
-"""The recorded schemas that are kept in their parsed form. Each snapshot repeats them."""
 
 
 @frozen

@@ -7,7 +7,6 @@ the servers need its class: the agents in between pass on the bytes of both comm
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from itertools import repeat
 from typing import Any, ClassVar, Final
 
@@ -16,6 +15,7 @@ from attrs import define, field, frozen
 from catalog.errors import AppliedWithoutResult, PermissionDenied, ProtocolError
 from catalog.rpc.codec import (
     COMMAND_BYTES_MAX,
+    SENDER,
     Encoded,
     Format,
     dumps,
@@ -33,7 +33,7 @@ from catalog.store.command import Command, tag_of
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
 from quorum.machine.session_requests import HEADER_BYTES, open_request, parse
 from quorum.machine.session_requests import Request as SessionRequest
-from quorum.objects.active_schema import UNTIL_ALL, ActiveSchema, result_key
+from quorum.objects.active_schema import UNTIL_ALL, ActiveSchema
 from quorum.objects.translation import Untranslatable
 
 COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
@@ -92,7 +92,7 @@ class CommandFormat(Format):
         kind = self._kinds.get(tag)
         if kind is None:
             raise TooNew(f"none of this server's features lists the command {tag[:80]!r}")
-        if self._active is not None:
+        if self._active is not None and SENDER not in plain:
             plain = self._active.read(tag, plain)
         command: Command[Any] = structure(plain, kind, validate=validate)
         return command
@@ -104,9 +104,11 @@ def _recorded(command: Command[Any], active: ActiveSchema) -> Any:
     if tag not in active:
         raise TooNew(f"{name} is new in this release; {UNTIL_ALL}")
     try:
-        return active.write(tag, unstructure(command))
+        translated = active.write(tag, unstructure(command))
     except Untranslatable as error:
         raise TooNew(f"{error} for {name} is new in this release; {UNTIL_ALL}") from None
+    is_self_described = not active.is_own and tag in active.self_described
+    return unstructure_request(command) if is_self_described else translated
 
 
 def _pop_tag(plain: Any) -> Any:
@@ -172,8 +174,7 @@ def _plain_outcome(
     if value is not None:
         value = unstructure(value, Any if command is None else command.RESULT)
         if active is not None and not active.is_own:
-            with suppress(Untranslatable):  # only this release has computed it
-                value = active.write(result_key(tag_of(type(command))), value)
+            value = active.write_result(tag_of(type(command)), value)
     if applied.parts:
         parts = list(map(_plain_outcome, applied.parts, _parts_if_known(command), repeat(active)))
     return [applied.index, applied.refusal, applied.detail, parts, value]

@@ -33,6 +33,9 @@ Schemas: TypeAlias = Mapping[str, Schema]
 STATE: Final = ""
 """The key of the state's schema. That of a command's arguments is the command's name."""
 
+PARSED_MAX: Final = 8
+"""The encoded schemas that are kept in their parsed form. Snapshots and calls repeat them."""
+
 UNTIL_ALL: Final = (
     "it works once all servers run this release, so upgrade or remove the others. If all do, the "
     "leader's log says whether a migration has failed"
@@ -158,6 +161,30 @@ class ActiveSchema:
     def write(self, key: str, plain: Any) -> Any:
         """Translate a value of this release for the cluster, or raise `Untranslatable`."""
         return plain if self.is_own or key not in self else self._writers[key].translate(plain)
+
+    def write_result(self, command: str, plain: Any) -> Any:
+        """Translate a result if possible, so that the sessions of all releases keep the same bytes.
+
+        A caller with this release could not undo a renaming that only the recorded one declares.
+        """
+        key = result_key(command)
+        if self.changes(key) and not any(node.former for node in self.recorded[key].nodes):
+            with suppress(Untranslatable):
+                return self.write(key, plain)
+        return plain
+
+    @cached_property
+    def self_described(self) -> set[str]:
+        """The commands whose calls are logged in this release's schema, together with that schema.
+
+        In the recorded schema they have fields that this release lacks. Such a call would be
+        unreadable if this release became active while the call is on its way to the log.
+        """
+        return {
+            key
+            for key, writer in self._writers.items()
+            if any(one.kind in ("renamed", "absent") for one in writer.differences())
+        }
 
     def project(self, key: str, plain: Any) -> Any:
         """Like `write`, but leave out new fields with any value, and keep what does not fit."""

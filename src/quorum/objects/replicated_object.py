@@ -27,9 +27,8 @@ this replica diverge.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from copy import deepcopy
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from math import inf
 from operator import attrgetter
 from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
@@ -43,6 +42,7 @@ from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
 from quorum.objects.active_schema import (
+    PARSED_MAX,
     STATE,
     UNTIL_ALL,
     ActiveSchema,
@@ -134,6 +134,8 @@ class Replicated(StateMachine, Generic[S]):
         self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
+        self._encoded_schemas = encode_schemas(self.schemas)
+        self._parse_schemas = lru_cache(PARSED_MAX)(partial(ActiveSchema, own=self.schemas))
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
         sources = [source_of(method) for _, _, method in self.migrations]
@@ -153,21 +155,27 @@ class Replicated(StateMachine, Generic[S]):
         name, plain = command.name_at(path), command.plain_arguments(args, kwargs)
         schema = self.schema  # the machine's thread may change it
         if schema is None:
-            first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
-            carries = len(first) <= self.call_bytes_max and not command.is_internal
-            return first if carries else cbor2.dumps([name, plain])
+            return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
         if name not in schema:
             raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
         try:
-            return cbor2.dumps([name, schema.write(name, plain)])
+            translated = schema.write(name, plain)
         except Untranslatable as error:
             raise NotUpgraded(
                 f"{error} for {command} is new in this release; {UNTIL_ALL}"
             ) from None
+        if not schema.is_own and name in schema.self_described:
+            return self._with_schemas(name, plain) or cbor2.dumps([name, translated])
+        return cbor2.dumps([name, translated])
+
+    def _with_schemas(self, name: str, plain: dict[str, Any]) -> bytes | None:
+        """Encode a call together with the schemas of this release; None if that is too large."""
+        call = cbor2.dumps([name, plain, self._encoded_schemas])
+        return call if len(call) <= self.call_bytes_max else None
 
     def encode_schema(self) -> bytes:
         """Encode an entry that records this release's schema, and calls no command."""
-        return cbor2.dumps(["", {}, encode_schemas(self.schemas)])
+        return cbor2.dumps(["", {}, self._encoded_schemas])
 
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
@@ -341,7 +349,7 @@ class Replicated(StateMachine, Generic[S]):
 
     def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
         """Return the schema that an entry carries. Of commands, a version's first records it."""
-        schema = ActiveSchema(data, self.schemas)
+        schema = self._parse_schemas(data)
         if replace or self.schema is None:
             schema.check_follows(self.schema or self._former)
             if self._is_unchanged and schema.changes(STATE):
@@ -362,8 +370,7 @@ class Replicated(StateMachine, Generic[S]):
                 f"unchanged: return what its annotation says, or correct the annotation"
             )
         if self.schema is not None and not self.schema.is_own:
-            with suppress(Untranslatable):
-                plain = self.schema.write(result_key(name), plain)
+            plain = self.schema.write_result(name, plain)
         return dumps_with_tuples(plain)
 
     def _read_call(
