@@ -1,10 +1,10 @@
 """Servers that keep rows in a class or in a feature, and that restart with edited code."""
 
+# mypy: disable-error-code="valid-type, attr-defined"
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from copy import deepcopy
 from random import Random
 from typing import Any, NamedTuple
 
@@ -19,6 +19,7 @@ from catalog.store.store import ReplicatedStore
 from catalog.store.versions import RaiseVersions, packed
 from catalog.store.write import encode
 from quorum.objects.commands import command_of
+from quorum.trio.server import simulate_crash
 from quorumkit.nursery import background_tasks
 
 CONFIG = quorum.Config(tail_entries=0, heartbeat=0.25)
@@ -59,7 +60,9 @@ class InClass:
             self.rows.clear()
 
         self._add = quorum.command(name=release.logged_as or release.add)(add)
-        body = {release.add: self._add, "clear": release.has_clear and quorum.command(clear)}
+        body: dict[str, Any] = {release.add: self._add}
+        if release.has_clear:
+            body["clear"] = quorum.command(clear)
         names = ["rows", "archive"] if release.has_archive else ["rows"]
         body["__annotations__"] = dict.fromkeys(names, dict[str, row])
         self._kind = attrs.make_class(
@@ -175,19 +178,14 @@ class Servers:
         await server.add(row)
 
     async def stop(self, name: str) -> None:
-        await self.running[name].server.take_snapshot()
-        await self._end(name)
-
-    async def kill(self, name: str) -> None:
-        """Stop a server, and keep only what it had stored before."""
-        storage = deepcopy(self._storages[name])
-        await self._end(name)
-        self._storages[name] = storage
-
-    async def _end(self, name: str) -> None:
         self._scopes[name].cancel()
         while name in self.running:  # noqa: ASYNC110 - the time is virtual
             await trio.sleep(0.01)
+
+    async def kill(self, name: str) -> None:
+        """Stop a server, and keep only what it had stored before."""
+        simulate_crash(self.running[name].server)
+        await self.stop(name)
 
     async def _serve(self, name: str, server: Any) -> None:
         parts = {"storage": self._storages[name], "links": self._network.link(name)}

@@ -4,6 +4,7 @@ Each edit is made after a clean stop, after a kill, and in a rollout under write
 back. Either the rows stay as they were acknowledged, or the server names what it would lose.
 """
 
+# mypy: disable-error-code="attr-defined, arg-type"
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 
 import re
@@ -25,6 +26,7 @@ from quorum import (
     MemoryNetwork,
     MemoryStorage,
     Replicated,
+    StateDiffers,
     command,
     former_fields,
 )
@@ -53,10 +55,14 @@ def row(make: Any = attrs_row, former: Any = None, **fields: tuple[Any, Any]) ->
     return Release(former_fields(**former or {})(make(**fields)))
 
 
-def long_names_only(one: Any) -> Any:
-    if len(one.name) < 2:
-        raise ValueError("a name needs two letters")
+def with_input_check(one: Any) -> Any:
+    if one.port < 2:
+        raise ValueError("this port is reserved")
     return one
+
+
+def with_other_effect(one: Any) -> Any:
+    return attrs.evolve(one, port=2)
 
 
 PORT, REQUIRED = (int, 80), (int, attrs.NOTHING)
@@ -231,6 +237,48 @@ async def test_rolled_back(nursery, autojump_clock, kind, name):
     await servers.stop("a")
     await servers.start(edit.old, "a")
     await check(servers, "a", ["a", "b"], edit.back or edit.stored)
+
+
+edited_commands = pytest.mark.parametrize("prepare", [with_input_check, with_other_effect])
+
+
+@both
+@edited_commands
+async def test_an_edited_command_leaves_older_rows_alone(nursery, autojump_clock, kind, prepare):
+    """That holds after a clean stop, and the old release can then run again."""
+    servers, new = Servers(nursery, kind, "a"), BASE._replace(prepare=prepare)
+    await restart_with_edit(servers, Edit(BASE, new, P, P), servers.stop, P)
+    await servers.stop("a")
+    await servers.start(BASE, "a")
+    await check(servers, "a", ["a"], P)
+
+
+@both
+@edited_commands
+async def test_an_edited_command_is_refused_after_a_kill(nursery, autojump_clock, kind, prepare):
+    servers, new = Servers(nursery, kind, "a"), BASE._replace(prepare=prepare)
+    await restart_with_edit(servers, Edit(BASE, new, P, P), servers.kill, "old code must run once")
+
+
+@both
+@edited_commands
+@pytest.mark.long
+async def test_an_edited_command_ends_a_rollout(nursery, autojump_clock, kind, prepare):
+    """The first new server differs. The others keep the row, and repair it after its rollback."""
+    servers = Servers(nursery, kind, "abc")
+    await servers.start(BASE, "abc")
+    await servers.stop("a")
+    await trio.sleep(3)
+    await write(servers, "b", BASE, "a", P)
+    await servers.start(BASE._replace(prepare=prepare), "a")
+    await trio.sleep(10)
+    with pytest.raises(StateDiffers):
+        await servers.running["a"].rows()
+    await servers.stop("a")
+    await servers.start(BASE, "a")
+    await trio.sleep(10)
+    for name in "abc":
+        await check(servers, name, ["a"], P)
 
 
 @both

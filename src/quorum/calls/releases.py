@@ -98,7 +98,7 @@ async def encode_call(
     await read_barrier()
     deadline = trio.current_time() + WAIT_SECONDS
     while trio.current_time() < deadline:
-        if not _awaits_founding(server, machine) or call[1].is_internal:
+        if not _awaits_founding(server, machine):
             with suppress(NotUpgraded):
                 return machine.encode_call(*call)
         await trio.sleep(POLL_SECONDS)

@@ -151,16 +151,6 @@ class CommandMethod:
         kind = get_type_hints(self.method).get("return")
         return {kind} if isinstance(kind, TypeVar) else set(getattr(kind, "__parameters__", ()))
 
-    @property
-    def is_internal(self) -> bool:
-        """True for the library's own commands, which a new cluster applies before it has begun."""
-        return self.method.__name__.startswith("_quorum_")
-
-    @property
-    def parameters(self) -> set[str]:
-        """The names of the arguments that a caller may give."""
-        return set(self._forms)
-
     @cached_property
     def arguments_schema(self) -> Schema:
         """The schema of the arguments, as a record."""

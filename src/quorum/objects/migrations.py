@@ -26,8 +26,8 @@ def migration(version: int) -> Callable[[F], F]:
     logs, and a new cluster runs all migrations before its first command.
 
     The leader first rehearses it on the real state, and discards the changes. If it raises there,
-    the leader logs the error, and the cluster goes on at its old version. `Server.upgrade` tries
-    again, and raises that error.
+    the leader logs the error, and the cluster goes on at its old version. It is tried again after
+    a restart.
 
     Raises:
         TypeError: the version is below 2, or the method is async, or needs arguments.

@@ -1,5 +1,6 @@
 """A `defaultdict`, a bounded `deque`, a `StrEnum` and times arrive, and survive a snapshot."""
 
+# mypy: disable-error-code="valid-type"
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 
 from collections import defaultdict, deque

@@ -1,4 +1,4 @@
-"""The replicated class in two releases, with each change that `docs/upgrades.md` allows."""
+"""The replicated class in two releases, with the additions that a release may make."""
 
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
