@@ -187,6 +187,7 @@ async def restart_with_edit(servers: Servers, edit: Edit, end: Any, expected: An
 @both
 @edits
 async def test_after_a_clean_stop(nursery, autojump_clock, kind, edit):
+    """The new release reads the snapshot of the old one."""
     servers = Servers(nursery, kind, "a")
     await restart_with_edit(servers, edit, servers.stop, edit.then)
 
@@ -194,6 +195,7 @@ async def test_after_a_clean_stop(nursery, autojump_clock, kind, edit):
 @both
 @edits
 async def test_after_a_kill(nursery, autojump_clock, kind, edit):
+    """The new release reads the log of the old one."""
     servers = Servers(nursery, kind, "a")
     await restart_with_edit(servers, edit, servers.kill, edit.from_log or edit.then)
 
@@ -256,6 +258,7 @@ async def test_an_edited_command_leaves_older_rows_alone(nursery, autojump_clock
 @both
 @edited_commands
 async def test_an_edited_command_is_refused_after_a_kill(nursery, autojump_clock, kind, prepare):
+    """The replay would change the row. The old release still has it."""
     servers, new = Servers(nursery, kind, "a"), BASE._replace(prepare=prepare)
     await restart_with_edit(servers, Edit(BASE, new, P, P), servers.kill, "old code must run once")
 
@@ -293,6 +296,7 @@ async def test_an_edited_command_ends_a_rollout(nursery, autojump_clock, kind, p
 async def test_a_rollback_names_what_needs_the_new_release(
     nursery, autojump_clock, kind, new, fields, refusal
 ):
+    """The new release has stored something for which the old one has no place."""
     servers = Servers(nursery, kind, "a")
     await servers.start(new, "a")
     await write(servers, "a", new, "a", fields)
@@ -345,6 +349,7 @@ def test_a_new_field_cannot_get_two_defaults():
 
 
 def test_a_declaration_that_names_no_field_is_refused():
+    """A misspelt name is found at the start, also before any value is stored."""
     with pytest.raises(ConfigError, match=r"former_fields\(sum='totl'\)"):
         Replicated(former_fields(sum="totl")(counter(total=0))())
 

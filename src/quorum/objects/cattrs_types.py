@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import InitVar
-from datetime import UTC, datetime, time, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from decimal import Context, Decimal
 from enum import Enum, EnumType
 from fractions import Fraction
@@ -34,7 +34,6 @@ from typing import (
     get_args,
     get_origin,
 )
-from zoneinfo import ZoneInfo
 
 import cbor2
 from cattrs import StructureHandlerNotFoundError
@@ -360,8 +359,8 @@ def _plain_datetime(moment: datetime) -> float | str:
 
     The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`.
     """
-    if isinstance(moment.tzinfo, ZoneInfo):
-        return f"{moment.isoformat()} [{moment.tzinfo.key}]{moment.fold}"
+    if key := _zone_key(moment):
+        return f"{moment.isoformat()} [{key}]{moment.fold}"
     if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
@@ -373,20 +372,31 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
-        return moment.replace(tzinfo=ZoneInfo(zone[1]), fold=int(zone[2]))
+        return moment.replace(tzinfo=_zone(zone[1]), fold=int(zone[2]))
     offset = moment.utcoffset()
     return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
 
 
+def _zone_key(value: datetime | time) -> str | None:
+    """Return the name of the time's `ZoneInfo`, if it has one."""
+    return getattr(value.tzinfo, "key", None)
+
+
+def _zone(key: str) -> tzinfo:
+    from zoneinfo import ZoneInfo  # noqa: PLC0415 - it is slow to load, and most programs need none
+
+    return ZoneInfo(key)
+
+
 def _plain_time(value: time) -> tuple[Any, ...]:
-    zone = (value.tzinfo.key,) if isinstance(value.tzinfo, ZoneInfo) else ()
+    zone = (key,) if (key := _zone_key(value)) else ()
     return value.isoformat(), value.fold, *zone
 
 
 def _typed_time(plain: Any) -> time:
     text, fold, *zone = plain
     value = time.fromisoformat(text).replace(fold=fold)
-    return value.replace(tzinfo=ZoneInfo(*zone)) if zone else value
+    return value.replace(tzinfo=_zone(*zone)) if zone else value
 
 
 def _none(value: Any, _kind: Any) -> None:

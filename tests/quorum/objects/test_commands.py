@@ -47,6 +47,7 @@ class Account:
 
 @pytest.mark.parametrize("method", [Account.above, Account.below], ids=["above", "below"])
 async def test_a_decorator_runs_in_either_order(autojump_clock, method):
+    """A guard refuses the call on a server, as it does in a direct call."""
     async with open_cluster(Account, names=["a"]) as cluster:
         account = cluster.replicas["a"]
         assert await account.do(method) > 0
@@ -148,6 +149,7 @@ class Item:
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14 on")
 def test_an_annotation_may_name_a_later_class(monkeypatch):
+    """It needs no quotes, because the annotations are read when the server starts."""
     module: Any = type(sys)("stock")
     monkeypatch.setitem(sys.modules, "stock", module)
     vars(module).update(define=define, field=field, command=command)

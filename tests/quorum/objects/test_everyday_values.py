@@ -70,6 +70,8 @@ def behaviour(value: Any) -> Any:
 
 @values
 def test_a_value_is_an_argument_a_result_and_a_field(kind, value):
+    """It behaves alike at the caller, and after a snapshot."""
+
     @define
     class Keeper:
         kept: list[kind] = Factory(list)
@@ -88,6 +90,8 @@ def test_a_value_is_an_argument_a_result_and_a_field(kind, value):
 
 @values
 def test_a_value_arrives_in_a_request_to_a_registry(kind, value):
+    """The stricter converter of `catalog` accepts it too."""
+
     @define
     class Request:
         one: kind
@@ -97,6 +101,7 @@ def test_a_value_arrives_in_a_request_to_a_registry(kind, value):
 
 
 async def test_a_member_of_an_enum_stands_for_its_text_or_number(autojump_clock):
+    """It arrives as the plain value, which equals it."""
     async with open_cluster(Dict[str, int], names=["a"]) as cluster:
         await cluster.replicas["a"].do(Dict.put, Job.REPORTS, Size.SMALL)
         assert 1 == await cluster.replicas["a"].read(Dict.get, Job.REPORTS)
