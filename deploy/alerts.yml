@@ -24,6 +24,14 @@ groups:
         expr: quorum_state_differs > 0
         annotations:
           summary: "{{ $labels.server }} has another state than other servers; its log has the entries"
+      - alert: JobOverdue
+        expr: time() - max by (job, name) (quorum_job_next_due_timestamp_seconds) > 300
+        annotations:
+          summary: "{{ $labels.name }} is five minutes overdue: its last run hangs, or the cluster is down"
+      - alert: JobFailed
+        expr: max by (job, name, copy) (quorum_job_last_run_timestamp_seconds{outcome="failed"})
+        annotations:
+          summary: "the last run of {{ $labels.name }} has failed; the log of {{ $labels.copy }} has the traceback"
   - name: catalog
     rules:
       - alert: ChecksCritical

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry
 
-from quorum.batteries import Counter
-from quorum.metrics import exported
+from quorum.batteries import Counter, Schedules
+from quorum.metrics import exported, exported_jobs
 from quorum.settings import load_settings
 from quorum.testing import open_cluster
 from rumor import open_agent
@@ -26,6 +26,11 @@ async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_cloc
     async with open_cluster(Counter) as cluster:
         with exported((await cluster.leader()), registry):
             there = {sample.name for family in registry.collect() for sample in family.samples}
+    async with (
+        open_cluster(Schedules, names=["ann"]) as cluster,
+        exported_jobs(cluster.replicas["ann"], registry),
+    ):
+        there |= {family.name for family in registry.collect()}
     async with open_agent("ada") as agent:
         gossip = families("ada", agent.statistics())
         there |= {sample.name for family in gossip for sample in family.samples}

@@ -1,10 +1,11 @@
-"""The service of docs/guides/leader-election.md runs as written, in three processes of uvicorn."""
+"""The services of docs/guides/leader-election.md run as written, under three copies of uvicorn."""
 
 import asyncio
 import re
 import runpy
 import signal
 import sqlite3
+import time
 from contextlib import closing, suppress
 
 import httpx
@@ -31,8 +32,9 @@ def senders(home):
     return []
 
 
-def test_the_service_is_short():
-    """Empty lines are not counted."""
+def test_the_services_are_short():
+    """The empty lines of the longer one are not counted."""
+    assert len(FILES["nightly.py"].splitlines()) <= 20
     assert len(list(filter(None, FILES["service.py"].splitlines()))) <= 30
 
 
@@ -89,3 +91,51 @@ def test_the_job_moves_on_after_a_signal_and_after_a_kill(home, start, capfd):  
     tokens, names = zip(*senders(home), strict=True)
     assert tokens[0] < tokens[1] < tokens[2]
     assert names[0] != names[1] != names[2]
+
+
+@pytest.mark.long
+def test_a_rolling_restart_of_workers_skips_and_repeats_no_run(tmp_path, start):  # noqa: F811
+    """The nightly job is due each second here. Two workers on each machine save CPU time."""
+    job = """import asyncio
+    await asyncio.sleep(0.3)
+    with open("runs", "a") as file:
+        file.write(f"{run.due.timestamp():.0f} {run.attempt} {os.getpid()}\\n")"""
+    service = FILES["nightly.py"].replace('"0 4 * * *"', '"* * * * * *"')
+    service = re.sub(r"print\(.*", lambda _: job, service)
+    service = service.replace(
+        "yield", 'open(f"worker-{os.getppid()}-{os.getpid()}", "w").close(); yield'
+    )
+    (tmp_path / "nightly.py").write_text("import os\n" + service)
+    (tmp_path / "runs").touch()
+    ports = free_ports(6)
+    members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, ports, strict=False))
+
+    def start_machine(name):
+        variables = {"QUORUM_NAME": name, "QUORUM_DIRECTORY": name, "QUORUM_MEMBERS": members}
+        options = f"--port {ports[3 + NAMES.index(name)]} --workers 2"
+        return start(
+            f"uvicorn nightly:app {options} --timeout-worker-healthcheck 60", tmp_path, **variables
+        )
+
+    def runs():
+        return [[*map(int, line.split())] for line in (tmp_path / "runs").read_text().splitlines()]
+
+    def wait_for_workers_and_runs(machine):
+        wait_until(lambda: len([*tmp_path.glob(f"worker-{machine.pid}-*")]) == 2)
+        count = len(runs())
+        wait_until(lambda: len(runs()) >= count + 2 and runs()[-1][0] > time.time() - 3)
+
+    machines = {name: start_machine(name) for name in NAMES}
+    for machine in machines.values():
+        wait_for_workers_and_runs(machine)
+    before = len(runs()) - 1
+    for name in NAMES:
+        machines[name].terminate()
+        machines[name].wait(60)
+        machines[name] = start_machine(name)
+        wait_for_workers_and_runs(machines[name])
+
+    due_times, attempts, workers = zip(*runs()[before:], strict=True)
+    assert list(range(due_times[0], due_times[-1] + 1)) == list(due_times)
+    assert {1} == set(attempts)
+    assert len(set(workers)) > 1

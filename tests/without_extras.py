@@ -19,7 +19,7 @@ import trio
 
 ROOT = Path(__file__).resolve().parent.parent
 OPTIONAL = (
-    *("cryptography", "dns", "httpx", "matplotlib", "sqlalchemy"),
+    *("cronsim", "cryptography", "dns", "httpx", "matplotlib", "sqlalchemy"),
     *("aiohttp", "hypothesis", "prometheus_client", "pydantic", "pytest", "requests", "starlette"),
 )
 ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
@@ -37,6 +37,7 @@ def srv_records() -> object:
 
 USES: list[tuple[str, Callable[[], object]]] = [
     ("checks", http_check),
+    ("cron", lambda: import_module("quorum.batteries").every(None, "0 4 * * *", print)),
     ("dns", srv_records),
     ("encryption", lambda: import_module("rumor").Keyring(bytes(16))),
     ("metrics", lambda: import_module("quorum.metrics")),

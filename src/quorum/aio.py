@@ -41,6 +41,7 @@ __all__ = [
     "open_replica",
     "open_server",
     "serve",
+    "serve_and_connect",
 ]
 
 P = ParamSpec("P")
@@ -225,5 +226,6 @@ def _new_driver(shared: OpenClient) -> AsyncioDriver:
 
 connect = opener(quorum.connect, Client, make_error)
 serve = opener(quorum.serve, Replica, make_error)
+serve_and_connect = opener(quorum.serve_and_connect, Client, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)

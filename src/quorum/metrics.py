@@ -23,6 +23,7 @@ from typing import Any
 
 import attrs
 
+from quorum.batteries.job_metrics import exported_jobs
 from quorum.core.effects import Role
 from quorum.core.raft import Statistics
 from quorum.facades import ServerFacade
@@ -42,7 +43,7 @@ with from_extra("metrics"):
 
     from quorumkit.metrics import collected
 
-__all__ = ["ServerCollector", "exported"]
+__all__ = ["ServerCollector", "exported", "exported_jobs"]
 
 GAUGES = {
     "term": "The newest term that the server has seen.",

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-import trio
+from functools import wraps
 
-from quorum.batteries import leases, lock
+import trio
+from attrs import evolve
+
+from quorum.batteries import clock_vote, jobs, leases, lock, schedules, timetable
 from quorum.calls.undo import Claim
 from quorum.objects.batch_format import join_calls
 from quorum.remote.service import Service
@@ -82,3 +85,46 @@ def cancelled_waiter_keeps_its_place(patch):
         pass
 
     patch.setattr(lock._LockReference, "stop_waiting", sabotaged)
+
+
+JOBS = "tests/quorum/batteries/test_jobs.py::"
+MONTH = Named(
+    "tests/simulation/test_quorum_jobs.py::"
+    "test_each_due_time_of_a_month_is_run_to_its_end_once[spring]"
+)
+
+
+@broken(MONTH)
+def job_trusts_its_own_clock(patch):
+    """Runs a job by the clock of its copy, whatever the other clocks say."""
+    patch.setattr(clock_vote.ClockVote, "time_for", lambda _vote, _copy, clock, _time: clock)
+
+
+@broken(MONTH)
+def interrupted_run_is_forgotten(patch):
+    """Records a run as ended when it begins, so that a successor does not repeat it."""
+    begin = schedules.Schedules.begin
+
+    @wraps(begin)
+    def sabotaged(self, name, run, since, next_due):
+        return begin(self, name, evolve(run, outcome="succeeded"), since, next_due)
+
+    patch.setattr(schedules.Schedules, "begin", sabotaged)
+
+
+@broken(MONTH)
+def missed_times_cause_a_storm(patch):
+    """Runs a job for each due time that an outage has missed."""
+    patch.setattr(timetable.Timetable, "last_until", lambda _timetable, _time: timetable.EPOCH)
+
+
+@broken(Named(JOBS + "test_a_restart_skips_and_repeats_nothing"))
+def stop_interrupts_a_short_run(patch):
+    """Cancels a run at once when its copy stops, so that each rollout repeats runs."""
+    patch.setattr(jobs, "STOP_SECONDS", 0.0)
+
+
+@broken(Named(JOBS + "test_only_the_holder_begins_a_run_and_only_once"))
+def stale_holder_begins_a_run(patch):
+    """Lets a copy begin a run although another copy has the job's lock."""
+    patch.setattr(schedules.Schedules, "_holds", lambda _schedules, _name, _token: True)

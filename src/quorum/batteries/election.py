@@ -13,18 +13,17 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from inspect import iscoroutine
 from logging import ERROR, INFO, WARNING
 from math import inf
-from threading import get_ident
 from typing import Any, Final, TypeAlias, overload
 
 import trio
 
 from quorum import ClusterRecovered
+from quorum.batteries.job_adapters import call_plain_job, open_with_thread_job
 from quorum.batteries.lock import (
     EXPIRY_MARGIN,
     LEASE,
@@ -84,7 +83,7 @@ def lead(
         return (_lead_in_task if isinstance(lock, Facade) else _lead)(turn, job, name)
     while True:
         with _logging_errors(), turn() as token, _logging_leadership(name, token):
-            _call(job, token)
+            call_plain_job(job, token)
             return None
         time.sleep(EXPIRY_MARGIN)
 
@@ -131,13 +130,9 @@ def leading(
     """
     check_lease(lease)
     if is_blocking(lock):
-
-        def enter(itself: Opening[None]) -> Any:
-            run = _in_thread(job, awaited_by=[one for one in (itself, lock.callers.opening) if one])
-            manager = leading(lock.inner, run, name=name, holder=holder, lease=lease)
-            return lock.callers.enter(manager)
-
-        return Opening(enter)
+        return open_with_thread_job(
+            lock, job, partial(leading, name=name, holder=holder, lease=lease)
+        )
     turn = partial(hold, lock, name=name, holder=holder, lease=lease)
     if isinstance(lock, Facade):
         keep_leading = partial(_keep_leading, turn, _in_task(job), name)
@@ -209,12 +204,6 @@ async def _sleep(seconds: float) -> None:
         await asyncio.sleep(seconds)
 
 
-def _call(job: ThreadJob, token: Token) -> None:
-    if iscoroutine(result := job(token)):
-        result.close()
-        raise TypeError("the job is async, and did not run: take its lock from `quorum.aio`")
-
-
 def _in_task(job: AsyncJob) -> AsyncJob:
     """Give an asyncio job a task of its own, so that its cancellations do not end the election.
 
@@ -234,28 +223,6 @@ def _in_task(job: AsyncJob) -> AsyncJob:
         await _sleep(0)
 
     return run_and_wait
-
-
-def _in_thread(job: ThreadJob, awaited_by: Sequence[Opening[Any]]) -> AsyncJob:
-    """Wrap a job for trio. A cancellation ends the token, and waits for the thread."""
-
-    def run(token: Token) -> None:
-        for opening in awaited_by:
-            opening.awaited_threads.add(get_ident())
-        try:
-            _call(job, token)
-        except LeaseLost:
-            trio.from_thread.check_cancelled()  # the end of the block is no loss
-            raise
-        except Exception:
-            raise
-        except BaseException as error:  # `sys.exit` would end all servers of the process
-            raise RuntimeError(f"the job's thread has ended with {error!r}") from error
-        finally:
-            for opening in awaited_by:
-                opening.awaited_threads.remove(get_ident())
-
-    return lambda token: trio.to_thread.run_sync(run, token, limiter=trio.CapacityLimiter(1))
 
 
 @asynccontextmanager

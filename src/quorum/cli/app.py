@@ -9,13 +9,14 @@ from contextlib import suppress
 from importlib.metadata import version
 from typing import Final
 
-from quorum.cli import backup, bench, inspect, members, recover, replace, serve, status
+from quorum.cli import backup, bench, inspect, jobs, members, recover, replace, serve, status
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
     "bench": (bench, "measure the rate and the latency of a replicated class"),
     "status": (status, "show the members, the leader, their releases and their readiness"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
+    "jobs": (jobs, "show the last and the next run of each scheduled job"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "inspect": (inspect, "describe a data directory"),
     "replace": (replace, "set a damaged data directory aside"),

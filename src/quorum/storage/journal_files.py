@@ -159,10 +159,9 @@ class JournalFiles:
             self._lock = disk.lock(directory / "lock")
         except BlockingIOError:
             raise StorageError(
-                f"{directory} is in use by another process (or storage). A directory belongs to "
-                f"one server, so the workers of a web server cannot each open it: run the server "
-                f"as a process of its own (`quorum serve`), and use `quorum.connect` in the "
-                f"workers. Otherwise stop the other process"
+                f"{directory} is in use by another process (or storage), and a directory belongs "
+                f"to one server. In a web server with several workers, call `serve_and_connect` in "
+                f"place of `serve`. Otherwise stop the other process"
             ) from None
         try:
             recovery, recovered = self._read()

@@ -29,7 +29,8 @@ Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
 class UserLoop:
     """The loop of asyncio that is running when this object is created."""
 
-    def __init__(self) -> None:
+    def __init__(self, cleanup_seconds: float = CLEANUP_SECONDS_MAX) -> None:
+        self._cleanup_seconds = cleanup_seconds
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
 
@@ -62,7 +63,7 @@ class UserLoop:
             await done.wait()
         except trio.Cancelled:
             # Wait for its `finally` blocks, so that the next call does not overlap with this one.
-            with suppress(RuntimeError), trio.move_on_after(CLEANUP_SECONDS_MAX, shield=True):
+            with suppress(RuntimeError), trio.move_on_after(self._cleanup_seconds, shield=True):
                 self._loop.call_soon_threadsafe(cancel)  # it raises if the loop is closed
                 await done.wait()
             raise

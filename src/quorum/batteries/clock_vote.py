@@ -1,0 +1,94 @@
+"""Lets the copies of a service agree on the time of day, although one of their clocks is wrong.
+
+Cluster time cannot tell the time of day, because it stands still during an outage. But all right
+clocks are ahead of it by the same number of seconds, which we call their *offset*. So the copies
+report their clocks, and the median of their offsets is taken as right.
+
+Suppose that the clock of the copy that runs a job is suddenly a day ahead. That copy cannot know
+whether its clock is wrong or the cluster was down for a day, so it calls a vote and waits. If the
+other clocks have moved too, it was an outage. Otherwise the copy goes on with their time.
+
+The numbers here are a part of the state machine. All replicas must agree on them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from statistics import median_high, median_low
+from typing import Final
+
+from attrs import define, field
+
+TOLERANCE_SECONDS: Final = 5.0
+"""Clocks that differ by less agree. An election of Raft shifts all offsets by less than this."""
+
+VOTE_SECONDS: Final = 3.0
+"""The time that the copies have to report their clocks."""
+
+VOTE_SECONDS_MAX: Final = 15.0
+"""The time that they have while most voters are missing, which may be reconnecting."""
+
+ROUTINE_SECONDS: Final = 60.0
+"""The interval of votes without a cause. They find a clock that was wrong from the beginning."""
+
+
+@define
+class ClockVote:
+    """A part of `Schedules`. A copy is named `machine/process`, and each machine has one vote."""
+
+    number: int = 0
+    """Counts the votes. The copies watch it, and report their clocks when it changes."""
+    began: float = 0.0
+    """The cluster time at which the last vote began."""
+    reported: dict[str, float] = field(factory=dict)
+    """The offsets of the copies in the vote that is open; empty if none is."""
+    counted: dict[str, float] = field(factory=dict)
+    """The offsets of the copies in the last vote that has ended."""
+    offset: float = 0.0
+    """The result of that vote."""
+    is_in_doubt: bool = False
+    """True while the open vote must be awaited, because a clock has jumped."""
+
+    def report(self, copy: str, clock: float, cluster_time: float) -> None:
+        """Add a copy's clock, in seconds since 1970, to the vote that is open."""
+        if self.reported:
+            self.reported.setdefault(copy, clock - cluster_time)
+
+    def time_for(self, copy: str, clock: float, cluster_time: float) -> float | None:
+        """Return a copy's clock if it is right, or else the agreed time; None during a doubt."""
+        own = clock - cluster_time
+        if not self.number:
+            self.offset = own
+            self._begin(copy, own, cluster_time)
+        if self._is_complete(cluster_time):
+            self._count()
+        if self.is_in_doubt:
+            return None
+        if abs(own - self.counted.get(copy, self.offset)) > TOLERANCE_SECONDS:
+            self._begin(copy, own, cluster_time)
+            self.is_in_doubt = True
+            return None
+        if cluster_time >= self.began + ROUTINE_SECONDS:
+            self._begin(copy, own, cluster_time)
+        return clock if abs(own - self.offset) <= TOLERANCE_SECONDS else cluster_time + self.offset
+
+    def _begin(self, copy: str, offset: float, cluster_time: float) -> None:
+        self.number += 1
+        self.began, self.reported = cluster_time, {copy: offset}
+
+    def _is_complete(self, cluster_time: float) -> bool:
+        has_most_voters = 2 * len(self.reported) > len(self.counted)
+        seconds = VOTE_SECONDS if has_most_voters else VOTE_SECONDS_MAX
+        return bool(self.reported) and cluster_time >= self.began + seconds
+
+    def _count(self) -> None:
+        by_machine = defaultdict(list)
+        for copy, offset in self.reported.items():
+            by_machine[copy.rpartition("/")[0]].append(offset)
+        self.offset = self._median([self._median(each) for each in by_machine.values()])
+        self.counted, self.reported, self.is_in_doubt = self.reported, {}, False
+
+    def _median(self, offsets: list[float]) -> float:
+        """Return the median. Of two in the middle, believe the clock that has jumped less."""
+        middle = median_low(offsets), median_high(offsets)
+        return min(middle, key=lambda offset: abs(offset - self.offset))

@@ -1,0 +1,99 @@
+"""One server for all worker processes of a machine, as under `uvicorn --workers 4`.
+
+A directory and a port belong to one process. So the workers compete for a lock file, and the winner
+runs the server. All of them, including the winner, use the cluster as clients, so a program behaves
+in the same way in each worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from quorum.remote.client import TIMEOUT, Client, connect
+from quorum.replica.serve import serve
+from quorum.settings import Settings, load_settings
+from quorum.storage.disk import RealDisk
+from quorumkit.nursery import background_tasks
+from quorumkit.system import lock_file
+
+LOCK_FILE: Final = "workers.lock"
+
+STANDBY_SECONDS: Final = 0.25
+"""The interval at which a worker looks whether the one with the server has ended."""
+
+
+@asynccontextmanager
+async def serve_and_connect(
+    state: object,
+    *,
+    timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
+    exit_on_failure: bool = False,
+    **settings: Any,
+) -> AsyncIterator[Client]:
+    """Use this in place of `serve` where several processes have the same settings.
+
+    One of the processes runs the server. When it ends or crashes, another one takes the server
+    over. Each process gets a client, as from `connect`: it has `do`, `read` and `watch`, but no
+    `peek`, and its queries are methods of the class, not lambdas.
+
+    Args:
+        state: a new object whose class marks its commands.
+        timeout: seconds after which a call without success fails.
+        exit_on_failure: see `serve`.
+        settings: the other arguments of `serve`. They may come from variables such as
+            `QUORUM_NAME`, too.
+
+    Raises:
+        ConfigError: a setting is missing or invalid.
+        QuorumError: see `serve`, which has the other errors.
+
+    """
+    found = load_settings(default_cluster=type(state).__name__.lower(), **settings)
+    open_server = partial(serve, state, exit_on_failure=exit_on_failure, **settings)
+    state_type = getattr(state, "__orig_class__", type(state))
+    await trio.to_thread.run_sync(RealDisk().make_directory, found.directory)
+    async with background_tasks() as nursery:
+        await nursery.start(_serve_when_free, found.directory, open_server)
+        async with connect(_servers(found), state_type, tls=found.tls, timeout=timeout) as client:
+            yield client
+
+
+def _servers(settings: Settings) -> list[str]:
+    addresses = {settings.name: settings.listen, **settings.members}
+    return [f"{name}={address}" for name, address in addresses.items()]
+
+
+async def _serve_when_free(
+    directory: Path,
+    open_server: Callable[[], AbstractAsyncContextManager[object]],
+    *,
+    task_status: trio.TaskStatus[None],
+) -> None:
+    """Run the server as soon as no other worker does, until cancelled.
+
+    The first worker has started only when its server has, so that it fails at once with a mistake.
+    """
+    lock = _try_lock(directory)
+    if lock is None:
+        task_status.started()
+        task_status = trio.TASK_STATUS_IGNORED
+    while lock is None:
+        await trio.sleep(STANDBY_SECONDS)
+        lock = _try_lock(directory)
+    with lock:
+        async with open_server():
+            task_status.started()
+            await trio.sleep_forever()
+
+
+def _try_lock(directory: Path) -> ExitStack | None:
+    try:
+        return lock_file(directory / LOCK_FILE)
+    except BlockingIOError:
+        return None

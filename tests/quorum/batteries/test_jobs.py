@@ -1,0 +1,345 @@
+"""`every` runs a job once for each due time. `tests/simulation/test_quorum_jobs.py` adds faults."""
+
+import asyncio
+import queue
+from collections import defaultdict
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+
+import pytest
+import trio
+from attrs import define, evolve, field
+from prometheus_client import CollectorRegistry
+
+from quorum import Members, MemoryNetwork, MemoryStorage, Moment, TcpLinks, aio, blocking
+from quorum import open_replica as open_in_trio
+from quorum.batteries import RunStatus, Schedules, every, jobs
+from quorum.batteries.clock_vote import ClockVote
+from quorum.batteries.schedules import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
+from quorum.cli.app import main
+from quorum.config import Config
+from quorum.metrics import exported_jobs
+from quorum.testing import open_cluster
+
+START = datetime(2027, 1, 1, tzinfo=UTC)
+YEAR = 365 * 24 * 3600
+SLOW = Config(heartbeat=0.5, election_timeout=2.0)  # fewer messages in each virtual second
+
+machine: ContextVar[str] = ContextVar("machine", default="ann")
+
+
+@pytest.fixture
+def errors(monkeypatch):
+    """The seconds by which each machine's clock is ahead. A right one begins at `START`."""
+    errors = defaultdict(float)
+    clock = lambda: START.timestamp() + trio.current_time() + errors[machine.get()]
+    monkeypatch.setattr(jobs, "time", SimpleNamespace(time=clock))
+    return errors
+
+
+def alone(links=None):
+    storage = MemoryStorage(members=Members(voters=("ann",)))
+    return {"storage": storage, "links": links or MemoryNetwork().link("ann")}
+
+
+@pytest.fixture
+async def schedules(errors):
+    async with open_in_trio("ann", Schedules(), config=SLOW, **alone()) as replica:
+        yield replica
+
+
+class Job:
+    """Records the second after `START` for which each run was due, and its attempt."""
+
+    def __init__(self, seconds=0.0):
+        self.seconds, self.due, self.attempts, self.tokens, self.machines = seconds, [], [], [], []
+
+    async def run(self, run):
+        self.due.append((run.due - START).total_seconds())
+        self.attempts.append(run.attempt)
+        self.tokens.append(run.token)
+        self.machines.append(machine.get())
+        await trio.sleep(self.seconds)
+
+
+async def run_until(time, schedules, schedule, job):
+    async with every(schedules, schedule, job.run):
+        await trio.sleep_until(time)
+
+
+async def test_a_restart_skips_and_repeats_nothing(autojump_clock, schedules):
+    """The run that is under way finishes, and the next copy catches up after a short gap."""
+    job = Job(0.5)
+    await run_until(5.2, schedules, 1, job)
+    await trio.sleep(3)
+    await run_until(20.2, schedules, 1, job)
+
+    assert list(range(int(job.due[0]), 21)) == job.due
+    assert {1} == set(job.attempts)
+
+
+async def test_the_times_that_an_outage_has_missed_lead_to_one_run(autojump_clock, schedules):
+    """It is for the last of them."""
+    job = Job()
+    await run_until(15, schedules, 10, job)
+    await trio.sleep_until(55)
+    await run_until(65, schedules, 10, job)
+
+    assert [10, 50, 60] == job.due
+
+
+async def test_a_run_that_is_interrupted_is_repeated_and_can_tell(autojump_clock, schedules):
+    """It has the same due time, and a higher token and attempt."""
+    job = Job(60)
+    await run_until(11, schedules, 10, job)
+    job.seconds = 0
+    await run_until(25, schedules, 10, job)
+
+    assert ([10, 10, 20], [1, 2, 1]) == (job.due, job.attempts)
+    assert job.tokens[0] < job.tokens[1]
+
+
+async def test_a_failure_is_logged_recorded_and_exported(autojump_clock, schedules, caplog):
+    """The job runs again at its next time, not before."""
+    registry, runs = CollectorRegistry(), []
+
+    async def job(run):
+        runs.append(run.due)
+        if len(runs) == 1:
+            raise KeyError("pear")
+
+    def metric(name, **labels):
+        return registry.get_sample_value(f"quorum_job_{name}", {"name": "sweep", **labels})
+
+    async with every(schedules, 10, job, name="sweep"), exported_jobs(schedules, registry):
+        await trio.sleep_until(19)
+        status = (await schedules.read(Schedules.jobs))["sweep"]
+        last = status.last_run
+        assert (runs[0], "failed", "KeyError('pear')") == (last.due, last.outcome, last.error)
+        assert last.copy.startswith("ann/")
+        labels = {"outcome": "failed", "copy": last.copy}
+        assert runs[0].timestamp() == metric("last_run_timestamp_seconds", **labels)
+        assert status.next_due.timestamp() == metric("next_due_timestamp_seconds")
+        assert metric("last_success_timestamp_seconds") is None
+        await trio.sleep_until(29)
+        assert runs[1].timestamp() == pytest.approx(metric("last_success_timestamp_seconds"), abs=1)
+        assert [1, 1] == [metric("runs_total", outcome=each) for each in ("succeeded", "failed")]
+
+    assert [START + timedelta(seconds=10), status.next_due] == runs
+    assert [KeyError] == [one.exc_info[0] for one in caplog.records if one.event == "run_failed"]
+
+
+async def test_a_changed_schedule_begins_now_and_a_removed_job_is_not_due(
+    autojump_clock, schedules
+):
+    """The times 12 and 16 of the new schedule had passed before the release."""
+    job = Job()
+    await run_until(17, schedules, 10, job)
+    await run_until(25, schedules, 4, job)
+
+    assert [10, 20, 24] == job.due
+    assert [None] == [each.next_due for each in (await schedules.read(Schedules.jobs)).values()]
+
+
+async def test_a_function_that_is_scheduled_twice_gets_a_warning(autojump_clock, schedules, caplog):
+    """Both have the same name, so only one of the schedules runs."""
+    job = Job()
+    async with every(schedules, 10, job.run):
+        await trio.sleep(5)
+        await run_until(10, schedules, 7, job)
+
+    assert 1 == [one.event for one in caplog.records].count("other_schedule")
+
+
+def test_only_the_holder_begins_a_run_and_only_once():
+    """A command may arrive late, after the lock has moved on or the run has ended."""
+    state, due = Schedules(), START + timedelta(seconds=10)
+    old, _ = state.acquire("sweep", "ann", 15.0, Moment(1, 0.0))
+    state.plan("sweep", old, "every 0:00:10", START, due)
+    new, _ = state.acquire("sweep", "bob", 15.0, Moment(2, 20.0))
+    run = RunStatus(due, attempt=1, copy="bob", token=new, began=due)
+
+    assert not state.begin("sweep", evolve(run, token=old), START, due)
+    assert state.begin("sweep", run, START, due)
+    state.finish("sweep", evolve(run, token=old, outcome="failed"))
+    for _ in range(2):
+        state.finish("sweep", evolve(run, outcome="succeeded"))
+    assert not state.begin("sweep", run, START, due)
+    assert (1, 0) == (state.jobs()["sweep"].successes, state.jobs()["sweep"].failures)
+
+
+def test_a_lambda_needs_a_name():
+    """Two of them would be taken for one job."""
+    with pytest.raises(ValueError, match="name="):
+        every(None, 1, lambda _: None)  # type: ignore[call-overload]
+
+
+@asynccontextmanager
+async def three_copies(schedule, job):
+    async def run(name):
+        machine.set(name)
+        await run_until(1e9, cluster.replicas[name], schedule, job)
+
+    async with open_cluster(Schedules, config=SLOW) as cluster, trio.open_nursery() as nursery:
+        for name in cluster.replicas:
+            nursery.start_soon(run, name)
+        yield cluster
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("error", [YEAR, -YEAR])
+async def test_the_others_outvote_the_clock_of_the_copy_that_runs_the_job(
+    autojump_clock, errors, error
+):
+    """No due time is skipped or repeated, neither when it jumps nor when it is corrected."""
+    job = Job()
+    async with three_copies(2, job):
+        await trio.sleep_until(15)
+        errors[job.machines[-1]] = error
+        await trio.sleep_until(30)
+        errors.clear()
+        await trio.sleep_until(45)
+
+    assert list(range(int(job.due[0]), 45, 2)) == job.due
+
+
+async def test_a_job_goes_on_when_the_only_clock_returns_from_the_future(
+    autojump_clock, schedules, errors
+):
+    """There is no other clock to outvote it, so the job has run for a time in the next year."""
+    job = Job()
+    async with every(schedules, 10, job.run):
+        await trio.sleep_until(15)
+        errors["ann"] = YEAR
+        await trio.sleep_until(25)
+        errors.clear()
+        await trio.sleep_until(45)
+
+    assert [10, YEAR + 20, 30, 40] == job.due
+
+
+def test_a_machine_has_one_vote_however_many_workers_it_has():
+    """The holder is one of five workers whose clock is an hour ahead."""
+    vote = ClockVote()
+    vote.time_for("ann/0", 3600, 0)
+    for worker in range(5):
+        vote.report(f"ann/{worker}", 3600, 0)
+    vote.report("bob/0", 0, 0)
+    vote.report("cem/0", 0, 0)
+
+    assert 10 == vote.time_for("ann/0", 3610, 10)
+
+
+def test_the_state_of_jobs_stays_small():
+    """A job that always skips keeps few periods, and a removed job is deleted."""
+    record = JobRecord(JobStatus("", None))
+    times = [START + timedelta(days=day) for day in range(100)]
+    for time in times:
+        record.settle(time, time)
+    assert PERIODS_MAX == len(record.settled)
+    assert all(map(record.is_settled, times))
+
+    schedules = Schedules(records={"removed": record})
+    schedules.ask_time("ann/1", 0.0, Moment(1, FORGET_SECONDS + 1))
+    assert {} == schedules.jobs()
+
+
+def test_asyncio_runs_a_job_in_its_own_loop_and_lets_it_finish():
+    """The block ends during the run. Here the job is at a client."""
+    links, events = TcpLinks("ann", "test", listen=("127.0.0.1", 0)), []
+
+    async def main():
+        has_begun, loop = asyncio.Event(), asyncio.get_running_loop()
+
+        async def job(_run):
+            has_begun.set()
+            await asyncio.sleep(0.05)
+            events.append(asyncio.get_running_loop() is loop)
+
+        async with (
+            aio.open_replica("ann", Schedules(), **alone(links)),
+            aio.connect([links.address]) as client,
+        ):
+            async with every(client, 0.1, job):
+                await has_begun.wait()
+            (status,) = (await client.read(Schedules.jobs)).values()
+            assert ("succeeded", len(events)) == (status.last_run.outcome, status.successes)
+
+    asyncio.run(main())
+    assert {True} == set(events)
+
+
+def test_an_asyncio_run_whose_task_is_cancelled_is_repeated():
+    """`asyncio.run` cancels all tasks at its end. To await a cancelled task is a failure."""
+
+    async def main():
+        runs = asyncio.Queue()
+
+        async def job(run):
+            runs.put_nowait(run)
+            (future := asyncio.Future()).cancel()
+            if not cancelled:
+                cancelled.append(asyncio.current_task().cancel())
+            await future
+
+        async with (
+            aio.open_replica("ann", Schedules(), **alone()) as schedules,
+            every(schedules, 0.05, job),
+        ):
+            return [await runs.get() for _ in range(3)]
+
+    cancelled: list[bool] = []
+    first, second, third = asyncio.run(main())
+    assert (first.due, 2, 1) == (second.due, second.attempt, third.attempt)
+
+
+def test_a_thread_is_woken_at_the_end_and_its_run_is_repeated(monkeypatch):
+    """The run has not finished in its time."""
+    monkeypatch.setattr(jobs, "STOP_SECONDS", 0.01)
+    runs = queue.Queue()
+
+    def job(run):
+        runs.put(run)
+        run.token.wait()
+
+    with blocking.open_replica("ann", Schedules(), **alone()) as schedules:
+        with every(schedules, 0.05, job):
+            first = runs.get(timeout=60)
+        with every(schedules, 0.05, job):
+            second = runs.get(timeout=60)
+
+    assert (first.due, 2) == (second.due, second.attempt)
+
+
+@define
+class App:
+    schedules: Schedules = field(factory=Schedules)
+
+
+def test_the_command_shows_the_last_run_and_the_next_due_time(capsys):
+    """It says what to do if the `Schedules` is a field."""
+    links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
+
+    def job(_run):
+        raise KeyError("pear")
+
+    with blocking.open_replica("ann", App(), **alone(links)) as app:
+        schedules = app.part(lambda it: it.schedules)
+        with every(schedules, 0.05, job, name="sweep"):
+            next(
+                filter(None, schedules.watch(lambda it: it.records and it.jobs()["sweep"].failures))
+            )
+            assert 0 == main(["jobs", links.address, "--field", "schedules"])
+        assert "next run  20" in capsys.readouterr().out
+
+        assert 0 == main(["jobs", links.address, "--field", "schedules"])
+        shown = capsys.readouterr().out
+        assert shown.startswith("sweep\n  schedule  every 0:00:00.05")
+        assert "failed on ann/" in shown
+        assert shown.endswith("KeyError('pear')\n  next run  none: no copy has this job\n")
+
+        assert 1 == main(["jobs", links.address, "--timeout", "2"])
+        assert "--field" in capsys.readouterr().err

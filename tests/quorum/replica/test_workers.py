@@ -1,0 +1,21 @@
+"""Workers with the same settings share one server. `test_docs_leader_election` uses uvicorn."""
+
+import pytest
+
+from benchmarks.cluster import free_ports
+from quorum import WrongDirectory, blocking
+from quorum.batteries import Counter
+
+
+def test_a_worker_takes_the_server_over_when_the_first_one_ends(tmp_path):
+    """Both use it meanwhile, and nothing is lost."""
+    (port,) = free_ports(1)
+    settings = {"name": "ann", "directory": tmp_path / "new", "members": f"ann=127.0.0.1:{port}"}
+    first = blocking.serve_and_connect(Counter(), timeout=60, **settings).open()
+    with blocking.serve_and_connect(Counter(), timeout=60, **settings) as second:
+        assert [1, 2] == [first.do(Counter.add), second.do(Counter.add)]
+        first.close()
+        assert 3 == second.do(Counter.add)
+
+    with pytest.raises(WrongDirectory):
+        blocking.serve_and_connect(Counter(), cluster="other", **settings).open()

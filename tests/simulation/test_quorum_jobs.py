@@ -1,0 +1,314 @@
+"""Scheduled jobs keep their promises for a virtual month, through all kinds of faults.
+
+Three copies run the real `every` against the real `Schedules`. A month of Raft's heartbeats and of
+renewals would take hours, so two things are not real. A model stands for Raft: it applies commands
+to one object after a random delay, also late or without an answer. And all time limits of locks and
+jobs are `SCALE` times as long, so a lease lasts for two hours.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextvars import ContextVar
+from copy import deepcopy
+from datetime import UTC, datetime, timedelta
+from functools import cache, partial
+from inspect import signature
+from itertools import pairwise
+from math import inf
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+import trio
+from attrs import define
+from trio.testing import MockClock
+
+from quorum import Indeterminate, Moment
+from quorum.batteries import Run, Schedules, clock_vote, election, every, jobs, lock, schedules
+from quorumkit.simulation.scheduling import seeded
+
+SCALE = 480
+LIMITS = {
+    lock: "PLACE_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS EXPIRY_MARGIN",
+    election: "RESTART_SECONDS EXPIRY_MARGIN",
+    clock_vote: "TOLERANCE_SECONDS VOTE_SECONDS VOTE_SECONDS_MAX ROUTINE_SECONDS",
+    schedules: "TOLERANCE_SECONDS",
+    jobs: "CATCH_UP_SECONDS STOP_SECONDS SLEEP_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS "
+    "RESTART_SECONDS",
+}
+HOUR, DAY = 3600, 24 * 3600
+LEASE, MONTH = 15 * SCALE, 30 * DAY
+BERLIN = ZoneInfo("Europe/Berlin")
+JOBS = {"nightly": "30 2 * * *", "hourly": HOUR}
+NAMES = ("ann", "bob", "cem")
+
+current_copy: ContextVar[Copy] = ContextVar("copy")
+
+
+class Model:
+    """Stands for the cluster. Its time stands still during an outage."""
+
+    def __init__(self, nursery: trio.Nursery, random: Random) -> None:
+        self.nursery, self.random = nursery, random
+        self.state, self.index, self.changed = Schedules(), 0, trio.Event()
+        self.down_until = self.seconds_down = 0.0
+
+    def apply(self, command, arguments):
+        self.index += 1
+        moment = Moment(self.index, trio.current_time() - self.seconds_down)
+        result = command(self.state, *arguments, *[moment] * takes_moment(command))
+        self.changed.set()
+        self.changed = trio.Event()
+        return result
+
+
+@cache
+def takes_moment(command):
+    return "at" in signature(command).parameters
+
+
+class Copy:
+    """One process, with the methods of a replica that `every` uses."""
+
+    def __init__(self, name: str, model: Model) -> None:
+        self.server, self.model = SimpleNamespace(id=name), model
+        self.cut_off_until = self.frozen_until = 0.0
+        self.may_stop, self.has_stopped, self.life = trio.Event(), trio.Event(), trio.CancelScope()
+
+    async def _travel(self):
+        await trio.sleep(self.model.random.uniform(0, 20))
+        while trio.current_time() < (until := max(self.cut_off_until, self.model.down_until)):  # noqa: ASYNC110 - faults may follow each other
+            await trio.sleep_until(until)
+
+    async def _in_background(self, work, undo=None):
+        """Return the result of `work`, which goes on if the caller gives up."""
+        results, is_done, is_awaited = [], trio.Event(), True
+
+        async def run():
+            results.append(await work())
+            is_done.set()
+            if undo and not is_awaited:
+                await undo(results[0])
+
+        self.model.nursery.start_soon(run)
+        try:
+            with trio.move_on_after(LEASE):
+                await is_done.wait()
+                return results[0]
+        finally:
+            is_awaited = False
+        raise Indeterminate("there is no answer")
+
+    async def _command(self, command, *arguments):
+        await self._travel()
+        result = self.model.apply(command, arguments)
+        await self._travel()
+        return result
+
+    async def do(self, command, *arguments):
+        return await self._in_background(partial(self._command, command, *arguments))
+
+    async def do_or_undo(self, act, undo):
+        patient = SimpleNamespace(do=self._command)
+        return await self._in_background(partial(act, patient), partial(undo, patient))
+
+    async def read(self, query, *arguments):
+        await self._travel()
+        return deepcopy(query(self.model.state, *arguments))
+
+    def watch(self, query, *arguments):
+        return Watch(self, lambda: query(self.model.state, *arguments))
+
+
+class Watch:
+    def __init__(self, copy, ask):
+        self._copy, self._ask, self._seen = copy, ask, None
+
+    def __aiter__(self):
+        return self
+
+    async def __anext__(self):
+        while self._ask() == self._seen:
+            await self._copy.model.changed.wait()
+        await self._copy._travel()
+        self._seen = self._ask()
+        return self._seen
+
+
+@define
+class Attempt:
+    """What a job has seen of one run. Times are true seconds since the start."""
+
+    due: float
+    run: Run
+    copy: Copy
+    began: float
+    ended: float = inf
+    was_frozen: bool = False
+    is_complete: bool = False
+
+
+class World:
+    """Runs the copies, harms them one fault after the other, and records what the jobs do."""
+
+    def __init__(self, start: datetime, nursery: trio.Nursery, random: Random) -> None:
+        self.start, self.nursery, self.random = start, nursery, random
+        self.model = Model(nursery, random)
+        self.attempts: dict[str, list[Attempt]] = defaultdict(list)
+        self.disruptions: list[tuple[float, float]] = []
+        """The periods in which due times may be skipped."""
+        self.clock_errors: dict[str, float] = {}
+        self.copies: dict[str, Copy] = {}
+        for name in NAMES:
+            self.start_copy(name)
+
+    def wall_clock(self) -> float:
+        error = self.clock_errors.get(current_copy.get().server.id, 0.0)
+        return self.start.timestamp() + trio.current_time() + error
+
+    def start_copy(self, name: str) -> None:
+        self.copies[name] = Copy(name, self.model)
+        self.nursery.start_soon(self._run_copy, self.copies[name])
+
+    async def _run_copy(self, copy: Any) -> None:
+        async def run(name):
+            job = partial(self._job, name)
+            async with every(copy, JOBS[name], job, timezone=BERLIN, name=name, lease=LEASE):
+                await copy.may_stop.wait()
+
+        current_copy.set(copy)
+        with copy.life:
+            async with trio.open_nursery() as nursery:
+                for name in JOBS:
+                    nursery.start_soon(run, name)
+        copy.has_stopped.set()
+
+    async def _job(self, name: str, run: Run) -> None:
+        copy, due = current_copy.get(), (run.due - self.start).total_seconds()
+        attempt = Attempt(due, run, copy, trio.current_time())
+        self.attempts[name].append(attempt)
+        try:
+            await trio.sleep(self.random.uniform(0, 1500))
+        finally:
+            attempt.was_frozen = trio.current_time() < copy.frozen_until
+            with trio.CancelScope(shield=True):  # a frozen process notices no cancellation
+                await trio.sleep_until(copy.frozen_until)
+            attempt.ended = trio.current_time()
+        run.token.check()
+        attempt.is_complete = True
+        if self.random.random() < 0.05:
+            raise KeyError("the job has a bug")
+
+    async def harm(self) -> None:
+        faults = [self.kill, self.freeze, self.cut_off, self.outage, self.rollout, self.step_clock]
+        while trio.current_time() < MONTH - 3 * DAY:
+            for fault in self.random.sample(faults, len(faults)):
+                await trio.sleep(self.random.uniform(5, 10) * HOUR)
+                if trio.current_time() < MONTH - 3 * DAY:
+                    await fault(self.attempts["hourly"][-1].copy)
+
+    async def _disrupt(self, hours: float) -> None:
+        now = trio.current_time()
+        self.disruptions.append((now - HOUR, now + hours * HOUR + 2 * LEASE))
+        await trio.sleep(hours * HOUR)
+
+    async def kill(self, copy: Copy) -> None:
+        copy.cut_off_until = inf
+        copy.life.cancel()
+        await self._disrupt(self.random.uniform(0, 5))
+        self.start_copy(copy.server.id)
+
+    async def freeze(self, copy: Copy) -> None:
+        hours = self.random.uniform(0, 5)
+        copy.frozen_until = copy.cut_off_until = trio.current_time() + hours * HOUR
+        await self._disrupt(hours)
+
+    async def cut_off(self, copy: Copy) -> None:
+        hours = self.random.uniform(0, 5)
+        copy.cut_off_until = trio.current_time() + hours * HOUR
+        await self._disrupt(hours)
+
+    async def outage(self, _copy: Copy) -> None:
+        hours = self.random.choice((0.2, 6, 50))
+        self.model.down_until = trio.current_time() + hours * HOUR
+        self.model.seconds_down += hours * HOUR
+        await self._disrupt(hours)
+
+    async def rollout(self, _copy: Copy) -> None:
+        for name in NAMES:
+            self.copies[name].may_stop.set()
+            await self.copies[name].has_stopped.wait()
+            await trio.sleep(self.random.uniform(0, HOUR))
+            self.start_copy(name)
+            await trio.sleep(HOUR)
+
+    async def step_clock(self, copy: Copy) -> None:
+        """Make this clock wrong until the next step, which corrects it."""
+        error = self.random.choice((-1, 1)) * self.random.choice((3 * HOUR, DAY, 365 * DAY))
+        self.clock_errors = {} if self.clock_errors else {copy.server.id: error}
+
+
+def true_due_times(name: str, start: datetime) -> list[float]:
+    """Compute them without the code under test."""
+    if name == "hourly":
+        return list(range(HOUR, MONTH + DAY, HOUR))
+    times = []
+    for day in range(1, 32):
+        night = (start + timedelta(days=day)).replace(hour=2, minute=30, tzinfo=BERLIN)
+        if night.astimezone(UTC).astimezone(BERLIN).hour == 3:  # summer time skips 02:30
+            night = night.replace(hour=3, minute=0)
+        times.append((night - start).total_seconds())
+    return times
+
+
+def check(world: World, name: str) -> None:
+    attempts, due_times = world.attempts[name], true_due_times(name, world.start)
+    following = dict(pairwise(due_times))
+    is_disrupted = lambda time: any(first <= time <= last for first, last in world.disruptions)
+    for attempt in attempts:
+        assert attempt.due in following, "a run is for a time of its schedule"
+        assert attempt.began >= attempt.due - 1, "no run is early"
+        decided = attempt.began - LEASE  # at the earliest, if the network has held the run up
+        if decided - attempt.due > jobs.CATCH_UP_SECONDS and attempt.run.attempt == 1:
+            assert following[attempt.due] > decided, "missed times lead to one run"
+    for earlier, later in pairwise(attempts):
+        is_fenced = earlier.was_frozen and not earlier.is_complete
+        assert earlier.ended <= later.began or is_fenced, "runs do not overlap"
+        assert earlier.due <= later.due, "no due time returns"
+        if earlier.due == later.due:
+            assert is_disrupted(earlier.ended), "only a run that was interrupted is repeated"
+            assert earlier.run.attempt < later.run.attempt, "a repetition can tell"
+            assert earlier.run.token < later.run.token, "tokens rise"
+        else:
+            assert earlier.is_complete, "each run that begins is run to its end"
+    skipped = {due for due in due_times if due < MONTH - HOUR} - {each.due for each in attempts}
+    assert all(map(is_disrupted, skipped)), "only a fault skips a due time"
+
+
+async def run_month(start: datetime, seed: int, patch: pytest.MonkeyPatch) -> World:
+    async with trio.open_nursery() as nursery:
+        world = World(start, nursery, Random(seed))
+        patch.setattr(jobs, "time", SimpleNamespace(time=world.wall_clock))
+        nursery.start_soon(world.harm)
+        await trio.sleep_until(MONTH)
+        nursery.cancel_scope.cancel()
+    return world
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("month", "seed"), [(3, 1), (10, 2)], ids=["spring", "autumn"])
+def test_each_due_time_of_a_month_is_run_to_its_end_once(month, seed, monkeypatch):
+    """Summer time begins or ends in that month."""
+    for module, names in LIMITS.items():
+        for name in names.split():
+            monkeypatch.setattr(module, name, getattr(module, name) * SCALE)
+    start = datetime(2027, month, 10, 12, tzinfo=UTC)
+    with seeded(seed):
+        world = trio.run(run_month, start, seed, monkeypatch, clock=MockClock(autojump_threshold=0))
+
+    for name in JOBS:
+        check(world, name)
+    assert any(each.run.attempt > 1 for each in world.attempts["hourly"]), "faults have hit runs"
