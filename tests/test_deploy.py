@@ -27,8 +27,8 @@ async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_cloc
         with exported((await cluster.leader()), registry):
             there = {sample.name for family in registry.collect() for sample in family.samples}
     async with (
-        open_cluster(Schedules, names=["ann"]) as cluster,
-        exported_jobs(cluster.replicas["ann"], registry),
+        open_cluster(Schedules, names=["ann"]) as jobs,
+        exported_jobs(jobs.replicas["ann"], registry),
     ):
         there |= {family.name for family in registry.collect()}
     async with open_agent("ada") as agent:

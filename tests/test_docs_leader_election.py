@@ -113,9 +113,7 @@ def test_a_rolling_restart_of_workers_skips_and_repeats_no_run(tmp_path, start):
     def start_machine(name):
         variables = {"QUORUM_NAME": name, "QUORUM_DIRECTORY": name, "QUORUM_MEMBERS": members}
         options = f"--port {ports[3 + NAMES.index(name)]} --workers 2"
-        return start(
-            f"uvicorn nightly:app {options} --timeout-worker-healthcheck 60", tmp_path, **variables
-        )
+        return start(f"uvicorn nightly:app {options}", tmp_path, **variables)
 
     def runs():
         return [[*map(int, line.split())] for line in (tmp_path / "runs").read_text().splitlines()]

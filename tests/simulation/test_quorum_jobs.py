@@ -42,7 +42,7 @@ LIMITS = {
 HOUR, DAY = 3600, 24 * 3600
 LEASE, MONTH = 15 * SCALE, 30 * DAY
 BERLIN = ZoneInfo("Europe/Berlin")
-JOBS = {"nightly": "30 2 * * *", "hourly": HOUR}
+JOBS: dict[str, str | float] = {"nightly": "30 2 * * *", "hourly": HOUR}
 NAMES = ("ann", "bob", "cem")
 
 current_copy: ContextVar[Copy] = ContextVar("copy")

@@ -50,9 +50,15 @@ class ClockVote:
     """True while the open vote must be awaited, because a clock has jumped."""
 
     def report(self, copy: str, clock: float, cluster_time: float) -> None:
-        """Add a copy's clock, in seconds since 1970, to the vote that is open."""
-        if self.reported:
-            self.reported.setdefault(copy, clock - cluster_time)
+        """Add a copy's clock, in seconds since 1970, to the vote that is open.
+
+        If it contradicts that copy's earlier report, the vote begins again: either that report was
+        long on its way, or there was an outage since, and then all reports are outdated.
+        """
+        own = clock - cluster_time
+        if self.reported and abs(own - self.reported.setdefault(copy, own)) > TOLERANCE_SECONDS:
+            self._begin(copy, own, cluster_time)
+            self.is_in_doubt = True
 
     def time_for(self, copy: str, clock: float, cluster_time: float) -> float | None:
         """Return a copy's clock if it is right, or else the agreed time; None during a doubt."""
@@ -60,6 +66,7 @@ class ClockVote:
         if not self.number:
             self.offset = own
             self._begin(copy, own, cluster_time)
+        self.report(copy, clock, cluster_time)
         if self._is_complete(cluster_time):
             self._count()
         if self.is_in_doubt:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from functools import partial
 from typing import Final
 from zoneinfo import ZoneInfo
 
@@ -62,7 +63,7 @@ class _Cron(Timetable):
             from cronsim import CronSim, CronSimError  # noqa: PLC0415 - an extra
 
         super().__init__(zone, f"{' '.join(expression.split())} ({zone})")
-        self._times_after = lambda time: CronSim(expression, time.astimezone(zone))
+        self._times_after = partial(CronSim, expression)
         try:
             self.first_after(EPOCH)
         except CronSimError as error:
@@ -73,7 +74,8 @@ class _Cron(Timetable):
 
     def first_after(self, time: datetime) -> datetime:
         # In the hour that occurs twice, the first result may be in its first occurrence.
-        return next(due.astimezone(UTC) for due in self._times_after(time) if due > time)
+        times = self._times_after(time.astimezone(self._zone))
+        return next(due.astimezone(UTC) for due in times if due > time)
 
 
 def timetable_of(schedule: str | timedelta | float, zone: str | tzinfo) -> Timetable:

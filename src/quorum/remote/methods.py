@@ -23,7 +23,7 @@ class _Sized:
     """Gives `len` the name and the annotation with which a client asks for it."""
 
     def __len__(self) -> int:
-        raise NotImplementedError
+        return 0  # never called: the server finds the method of the replicated class by this name
 
 
 @lru_cache(CACHED_MAX)

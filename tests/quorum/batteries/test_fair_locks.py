@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import queue
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 import trio
@@ -135,7 +137,8 @@ class LockWithoutQueue:
 
 async def test_locks_work_while_a_server_has_no_queue(autojump_clock):
     """The waiters race then, and the states of both releases stay equal."""
-    states, turns = iter([LockWithoutQueue(), Lock(), Lock()]), []
+    states: Iterator[Any] = iter([LockWithoutQueue(), Lock(), Lock()])
+    turns = []
 
     async def work(name):
         async with hold(cluster.replicas[name]):

@@ -233,6 +233,17 @@ def test_a_machine_has_one_vote_however_many_workers_it_has():
     assert 10 == vote.time_for("ann/0", 3610, 10)
 
 
+def test_a_report_that_was_long_on_its_way_is_no_second_wrong_clock():
+    """Bob was frozen for 30 seconds with a request in flight. Cem's clock is an hour behind."""
+    vote = ClockVote()
+    vote.time_for("bob/0", 70, 100)
+    for _ in range(2):
+        for copy, clock in (("ann/0", 100), ("bob/0", 100), ("cem/0", -3500)):
+            vote.report(copy, clock, 100)
+
+    assert 110 == vote.time_for("cem/0", -3490, 110)
+
+
 def test_the_state_of_jobs_stays_small():
     """A job that always skips keeps few periods, and a removed job is deleted."""
     record = JobRecord(JobStatus("", None))
