@@ -52,11 +52,12 @@ class ClockVote:
     def report(self, copy: str, clock: float, cluster_time: float) -> None:
         """Add a copy's clock, in seconds since 1970, to the vote that is open.
 
-        If it contradicts that copy's earlier report, the vote begins again: either that report was
-        long on its way, or there was an outage since, and then all reports are outdated.
+        If it contradicts that copy's report in this vote, or in the last one if none is open, a new
+        vote begins. That report may have been long on its way, or be from before an outage.
         """
         own = clock - cluster_time
-        if self.reported and abs(own - self.reported.setdefault(copy, own)) > TOLERANCE_SECONDS:
+        earlier = self.reported.setdefault(copy, own) if self.reported else self.counted.get(copy)
+        if earlier is not None and abs(own - earlier) > TOLERANCE_SECONDS:
             self._begin(copy, own, cluster_time)
             self.is_in_doubt = True
 

@@ -15,10 +15,12 @@ from typing import Any, Final
 
 import trio
 
+from quorum.errors import ConfigError
 from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.replica.serve import serve
 from quorum.settings import Settings, load_settings
 from quorum.storage.disk import RealDisk
+from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
 from quorumkit.system import lock_file
 
@@ -55,6 +57,11 @@ async def serve_and_connect(
 
     """
     found = load_settings(default_cluster=type(state).__name__.lower(), **settings)
+    if parse_address(found.listen)[1] == 0:
+        raise ConfigError(
+            "the workers cannot find a server that has no fixed port: give one, for example with "
+            "`listen='127.0.0.1:7000'`"
+        )
     open_server = partial(serve, state, exit_on_failure=exit_on_failure, **settings)
     state_type = getattr(state, "__orig_class__", type(state))
     await trio.to_thread.run_sync(RealDisk().make_directory, found.directory)

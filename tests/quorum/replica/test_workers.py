@@ -3,7 +3,7 @@
 import pytest
 
 from benchmarks.cluster import free_ports
-from quorum import WrongDirectory, blocking
+from quorum import ConfigError, WrongDirectory, blocking
 from quorum.batteries import Counter
 
 
@@ -19,3 +19,11 @@ def test_a_worker_takes_the_server_over_when_the_first_one_ends(tmp_path):
 
     with pytest.raises(WrongDirectory):
         blocking.serve_and_connect(Counter(), cluster="other", **settings).open()
+
+
+def test_the_server_of_workers_needs_a_fixed_port(tmp_path):
+    """The other workers could not know which one the system has chosen."""
+    with pytest.raises(ConfigError, match="fixed port"):
+        blocking.serve_and_connect(
+            Counter(), directory=tmp_path, name="a", members="a=[::1]:0"
+        ).open()
