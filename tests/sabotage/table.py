@@ -27,6 +27,7 @@ from tests.sabotage import (
     sessions,
     simulators,
     storage,
+    write_groups,
 )
 from tests.sabotage.rows import Row
 
@@ -51,6 +52,7 @@ CHAPTERS = (
     access,
     balancer,
     kernel,
+    write_groups,
     forming,
     networks,
     api,

@@ -78,6 +78,10 @@ class LeaderWatch(Connections):
         """See `Connections.reach`."""
         return await self._connections.reach(addresses)
 
+    def is_connected(self, address: Address) -> bool:
+        """See `Connections.is_connected`."""
+        return self._connections.is_connected(address)
+
     def in_doubt(self, address: Address) -> bool:
         """See `Connections.in_doubt`."""
         abandoned, until = self._abandoned

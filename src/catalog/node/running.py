@@ -53,6 +53,7 @@ from catalog.rpc.forward import (
     Forwarder,
     NoRoute,
     Route,
+    ServerRoute,
     ask_without_waiting,
     shuffled,
 )
@@ -62,6 +63,7 @@ from catalog.statistics import NodeStatistics
 from catalog.store.query import QueryRequest, as_request
 from catalog.store.schema import Declarations
 from catalog.store.write import Write
+from catalog.store.write_groups import WriteGroups
 from catalog.store.writer import Writer
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
@@ -136,10 +138,11 @@ class RunningNode(BaseNode):
         self._shared_reads = SharedReads(self.relay, nursery)
         alone = OnlyDatacenter(config.datacenter) if config.serverless else None
         kernel = handlers_of(self, membership, pool, alone)
+        self._to_servers = self._route_to_servers()
         self._dispatcher = Dispatcher(
             config.datacenter,
             protected_handlers(kernel, self._parts, self.guard, self.requests),
-            servers=self._route_to_servers(),
+            servers=self._to_servers,
             wan=self._wan,
             kinds=self.requests,
             middleware=[*(part.middleware for part in self._parts), self._in_session],
@@ -149,7 +152,10 @@ class RunningNode(BaseNode):
     def _in_session(self, kind: type[Request[Any]], route: Handler) -> Handler:
         if kind is not Write or self.config.serverless:
             return route
-        return Writer(route, hold=self.config.hold, random=self.random).write
+        groups = None
+        if isinstance(self._to_servers, ServerRoute):
+            groups = WriteGroups(route, self._to_servers.ask_at_once)
+        return Writer(route, hold=self.config.hold, random=self.random, groups=groups).write
 
     def _route_to_servers(self) -> Route:
         agents, connections = self.agents, self._network.connections

@@ -119,6 +119,10 @@ class Connections(ABC):
         """Return true while a large request or answer makes progress, and delays the others."""
         return False
 
+    def is_connected(self, address: Address) -> bool:  # noqa: ARG002 - subclasses know more
+        """Return true if `fetch` would send to this address without waiting for a connection."""
+        return True
+
     def in_doubt(self, address: Address) -> bool:  # noqa: ARG002 - subclasses know more
         """Return true if the agent at this address failed to respond lately: ask others first."""
         return False
@@ -347,6 +351,11 @@ class SocketConnections(Connections):
         body = dumps(request, REQUEST, bytes_max=CALL_BYTES_MAX - 1024)
         connection = await self._connect(address)
         return await connection.call(request, body, no_forward=no_forward, timeout=timeout)
+
+    def is_connected(self, address: Address) -> bool:
+        """See `Connections.is_connected`."""
+        connection = self._open.get(address)
+        return connection is not None and connection.usable
 
     async def wait_end(self, address: Address) -> None:
         """Wait until the connection to this address has ended; return at once if there is none."""

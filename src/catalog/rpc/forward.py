@@ -173,6 +173,23 @@ class ServerRoute:
             if needs_leader and not isinstance(server := self._local(), str):
                 await budget.wait_leader(server)
 
+    async def ask_at_once(self, request: Request[Any]) -> Any:
+        """Make one attempt at the leader, without waiting for an election or a new connection.
+
+        Raises:
+            Unavailable: no leader is known or connected, or it has refused the request.
+
+        """
+        try:
+            return await self._answer(request)
+        except quorum.NotLeader as refusal:
+            address = self._servers().get(refusal.leader or "")
+            if address is None or not self._connections.is_connected(address):
+                raise
+        return await self._connections.fetch(
+            address, request, no_forward=True, timeout=self._hold + MARGIN_SECONDS
+        )
+
     def _others(self, request: Request[Any], leader: str | None, *, differs: bool) -> list[Address]:
         """Return the servers that can perhaps answer what this one cannot.
 

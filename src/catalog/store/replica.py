@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
+from catalog.errors import AppliedWithoutResult, CatalogError, ProtocolError
 from catalog.rpc.codec import Packed
 from catalog.rpc.errors import Behind
 from catalog.rpc.needs import UNRESTRICTED
@@ -43,9 +44,13 @@ from catalog.store.write import (
     encode,
     outcome_of,
 )
+from catalog.store.write_groups import GROUP_SECONDS_MAX, Writes
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
 from quorum.calls.releases import defer_to_oldest_founder, may_activate_release
+from quorum.errors import SessionExpired
 from quorum.machine.session_requests import SECRET_IDS, open_request
+from quorum.machine.state_machine import succeeded
+from quorumkit.errors import reason_of
 from quorumkit.waiting_room import WaitingRoom
 
 if TYPE_CHECKING:
@@ -63,8 +68,6 @@ BEHIND_ELECTION_TIMEOUTS: Final = 3
 """The same limit for clusters with slow elections: an ordinary election sends nobody away."""
 SLOW_SECONDS: Final = 0.25
 """A query that takes longer gets a warning in the log."""
-GROUP_SECONDS_MAX: Final = 0.01
-"""A write waits up to this time for the previous ones to commit, so that it can share a round."""
 
 
 class StoreReplica:
@@ -173,11 +176,41 @@ class StoreReplica:
         try:
             answer = await self._append(request.entry.data, request.envelope)
         finally:
-            self._proposing -= 1
-            if not self._proposing:
-                self._next_group.unpark_all()
+            self._end_proposal()
         # The sender of an envelope decodes the outcome itself, unless it must be filtered here.
         return answer if request.envelope and request.caller is UNRESTRICTED else outcome_of(answer)
+
+    @answers(Writes)
+    async def write_group(self, request: Writes) -> object:
+        """Append several commands to the log in one round; return once all are applied."""
+        if (leader := self.server.leader) not in (None, self.server.id):
+            raise NotLeader(leader)
+        store, commands, entries = self.store, [], []
+        for encoded in request.entries:
+            if store.command_of(encoded).reads_only:
+                raise ProtocolError("a command that only reads must be sent alone")
+            commands.append(store.schema.decode(encoded.data))
+            entries.append(store.entry_of(commands[-1], encoded.data))
+        store.decoded.update(zip(entries, commands, strict=True))
+        self._proposing += 1
+        try:
+            results = await self.server.propose_many(
+                [head + entry for head, entry in zip(request.envelopes, entries, strict=True)]
+            )
+        finally:
+            self._end_proposal()
+            for entry in entries:
+                store.decoded.pop(entry, None)
+        is_filtered = request.caller is not UNRESTRICTED
+        return [
+            _answer_in_group(result, command, is_filtered=is_filtered)
+            for result, command in zip(results, commands, strict=True)
+        ]
+
+    def _end_proposal(self) -> None:
+        self._proposing -= 1
+        if not self._proposing:
+            self._next_group.unpark_all()
 
     async def _wait_for_group(self) -> None:
         """Wait for the present writes; otherwise each further one would start a Raft round."""
@@ -218,7 +251,7 @@ class StoreReplica:
             data = await self.server.propose(envelope + entry)
         finally:
             store.decoded.pop(entry, None)
-        return Applied(data) if isinstance(data, int) else Packed(data, AppliedFormat(command))
+        return _answer_of(data, command)
 
     async def activate_release(self) -> None:
         """If this server leads, and all servers run its release, record that in the log."""
@@ -313,3 +346,21 @@ class StoreReplica:
         except ProposalError:
             return False  # without a leader this replica may just be behind
         return index > self.store.applied
+
+
+def _answer_of(result: int | bytes, command: Command[Any]) -> Applied | Packed:
+    """Return the answer to a `Write`, from the result of `StoreMachine.apply`."""
+    return Applied(result) if isinstance(result, int) else Packed(result, AppliedFormat(command))
+
+
+def _answer_in_group(
+    result: object, command: Command[Any], *, is_filtered: bool
+) -> Applied | Packed | Exception:
+    """Return the answer to one command of `Writes`. Its error must not reach the other commands."""
+    try:
+        answer = _answer_of(succeeded(result), command)
+        return outcome_of(answer) if is_filtered else answer  # access control needs it decoded
+    except (SessionExpired, AppliedWithoutResult) as error:
+        return error
+    except QuorumError as error:
+        return CatalogError(reason_of(error))

@@ -199,11 +199,20 @@ def _encoded(command: Command[Any] | Encoded) -> Encoded:
     return command if isinstance(command, Encoded) else Encoded(encode(command), command)
 
 
+def is_command_envelope(envelope: bytes) -> bool:
+    """Return whether these bytes are the header of a command in a session, and nothing more."""
+    return len(envelope) == HEADER_BYTES and parse(envelope)[0] is SessionRequest.COMMAND
+
+
+def parts_with_needs(db: Any, entry: Encoded) -> list[tuple[object, Sequence[Need]]]:
+    """Return the command, or each part of a batch or transaction, with its permissions."""
+    parts = parts_of(db.command_of(entry))
+    return [(one, tuple(one.needs_after(db, parts[:at]))) for at, one in enumerate(parts)]
+
+
 def _check_envelope(_request: object, _field: object, envelope: bytes) -> None:
     """Refuse anything but a header: further bytes would enter the log without any check."""
-    if envelope not in (b"", OPEN_SESSION) and not (
-        len(envelope) == HEADER_BYTES and parse(envelope)[0] is SessionRequest.COMMAND
-    ):
+    if envelope not in (b"", OPEN_SESSION) and not is_command_envelope(envelope):
         raise ValueError("the envelope is not that of a command in a session")
 
 
@@ -236,9 +245,8 @@ class Write(Request[Applied]):
         return AppliedFormat(self.command)
 
     def parts(self, node: Any) -> Sequence[tuple[object, Sequence[Need]]]:
-        """Return the command, or each part of a batch or transaction, with its permissions."""
-        parts = parts_of(node.db.command_of(self.entry))
-        return [(one, tuple(one.needs_after(node.db, parts[:at]))) for at, one in enumerate(parts)]
+        """See `parts_with_needs`."""
+        return parts_with_needs(node.db, self.entry)
 
     async def answer_denied(
         self, denials: Sequence[PermissionDenied | None], handler: Handler

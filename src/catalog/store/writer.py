@@ -23,6 +23,7 @@ from catalog.rpc.outcome import Applied, Refusal, Refused
 from catalog.rpc.request import Handler
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.write import OPEN_SESSION, Opened, Write, outcome_of
+from catalog.store.write_groups import WriteGroups
 from quorum.calls.retry import FinalError, indeterminate
 from quorum.calls.session import LazySession
 from quorum.errors import SessionExpired
@@ -56,10 +57,16 @@ class _Answered(Exception):  # it is no error
 
 
 class Writer:
-    """Sends commands along a route, in one session for each data centre."""
+    """Sends commands along a route, in one session for each data centre.
 
-    def __init__(self, route: Handler, *, hold: float, random: Random) -> None:
+    On a server, `groups` lets the first attempts at concurrent commands share one request.
+    """
+
+    def __init__(
+        self, route: Handler, *, hold: float, random: Random, groups: WriteGroups | None = None
+    ) -> None:
         self._route = route
+        self._groups = groups
         self._hold = hold
         self._session_in = lru_cache(DATACENTERS_MAX)(
             lambda _datacenter: LazySession(self._attempt, random, HOLDS_MAX * hold)
@@ -84,9 +91,11 @@ class Writer:
         if opens:
             self._check_outage(call)
         try:
-            applied = outcome_of(
-                await self._route(evolve_unchecked(call.request, envelope=envelope))
-            )
+            if self._groups is None or opens or call.in_doubt:
+                answer = await self._route(evolve_unchecked(call.request, envelope=envelope))
+            else:
+                answer = await self._groups.send(call.request, envelope)
+            applied = outcome_of(answer)
         except Indeterminate:
             call.in_doubt = not opens
             raise

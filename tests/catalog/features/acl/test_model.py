@@ -37,7 +37,9 @@ from catalog.features.sessions.table import Sessions
 from catalog.store.query import Reply
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
+from catalog.store.write_groups import Writes
 from catalog.watch.requests import WatchMany
+from quorum.machine.session_requests import command_request
 from tests.catalog.conftest import Agents
 from tests.catalog.features.acl import cases
 from tests.catalog.standard import REQUESTS
@@ -121,11 +123,18 @@ def cases_of(table: Any) -> Iterator[tuple[Any, str]]:
     yield from ((one, needs) for needs, some in table.REQUESTS.items() for one in some)
 
 
+def groups_of(table: Any) -> Iterator[tuple[Writes, str]]:
+    """Yield a group with one command for each set of permissions. Its session does not exist."""
+    for needs, steps in table.STEPS.items():
+        for step in [one for one in steps if not one.reads_only][:1]:
+            yield Writes((Write(step).entry,), (command_request(1, 1, 1, b""),)), needs
+
+
 @define
 class World:
     """A server with the data of `cases`, and a client of its port."""
 
-    CASES: ClassVar = list(cases_of(cases))
+    CASES: ClassVar = [*cases_of(cases), *groups_of(cases)]
     DATA: ClassVar = cases.DATA
     MARKS: ClassVar = cases.MARKS
     DISRUPTIVE: ClassVar[tuple[str, ...]] = cases.DISRUPTIVE
