@@ -24,7 +24,8 @@ from quorum.core.messages import Index
 from quorumkit.contract import HALF_DONE
 
 HELD_MAX = 4096
-"""Messages that wait for the disk. If it stalls, the oldest are dropped, as a network may do."""
+"""The limit on messages that wait for the disk. Beyond it the oldest ones are dropped, which is
+safe because Raft tolerates lost messages."""
 
 
 @define
@@ -83,8 +84,9 @@ class DurabilityGate:
     def release(self) -> list[Send]:
         """Remove and return the messages whose writes are durable.
 
-        Held messages are not sorted by ticket: a reply needs the newest write, a request only the
-        newest change of term. There are few of them, so a linear scan is enough.
+        Held messages are not sorted by ticket, because an acknowledgement of entries waits for the
+        newest write, and other messages only for the newest change of term or vote. Few messages
+        are held, so a linear scan is enough.
         """
         if not self.held:
             return []

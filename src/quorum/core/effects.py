@@ -79,7 +79,8 @@ class Send:
 class SendSnapshot:
     """Stream the newest durable snapshot to a lagging peer, then report `SnapshotSent`.
 
-    The message goes first, and is what the receiver's driver reports in `SnapshotArrived`.
+    Send `term`, `round` and `mark` as an `InstallSnapshot` before the data. The receiver's driver
+    reports these values in `SnapshotArrived`.
     """
 
     to: NodeId
@@ -122,7 +123,7 @@ class Restore:
 
 @frozen
 class Snapshot:
-    """Take a snapshot now: after every `Apply` given so far, before any to come.
+    """Take a snapshot after all earlier `Apply` effects are done, and before any later one.
 
     When it is durable, report `Compacted(mark)`.
     """

@@ -24,7 +24,7 @@ from quorum.errors import describe_loss
 def election_timeout(state: State) -> None:
     """The timer ran out: "increment current term, vote for self, reset timer, send to all"."""
     if state.searching and state.log.last_index == 0 and state.leader is None:
-        state.election_deadline = state.now + state.config.heartbeat  # look again soon
+        state.election_deadline = state.now + state.config.heartbeat  # the search may end soon
         return
     if lost_data := readiness.lost_majority(state):
         state.warn("majority_lost", f"finds that {describe_loss(lost_data)}")
@@ -36,8 +36,8 @@ def election_timeout(state: State) -> None:
         become_follower(state, state.term, None, "no leader was heard")
         state.restart_election_timer()
         return
-    # A voter whose server ID is not in the configuration yet campaigns too. It cannot win, but it
-    # makes itself known, so that the leader can send it the log.
+    # A voter whose server ID is not in the configuration yet campaigns too, but only with PreVote.
+    # It cannot win, but it makes itself known, so that the leader can send it the log.
     campaign(state, pre_vote=state.config.tuning.pre_vote or not may_lead)
 
 
@@ -70,7 +70,8 @@ def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
     state.leader = None
     reads.forget_asked(state)
     forwarding.give_up(state)
-    # Our own answer to PreVote costs nothing; our own vote counts when it is durable.
+    # Our own pre-vote counts at once, because it is never saved. Our real vote counts only when it
+    # is durable (see `own_vote_durable`).
     state.votes = {state.id: True} if pre_vote else {}
     state.restart_election_timer()
     request = RequestVote(
@@ -114,8 +115,8 @@ def on_request_vote(
         return
     # "If a server receives a RequestVote within the minimum election timeout of hearing from a
     # current leader, it does not update its term or grant its vote" (§6). That leader may lead an
-    # older term than ours, if we learned the newer one from a third server; its lease still
-    # relies on us.
+    # older term than ours, if we learned the newer one from a third server; its lease still relies
+    # on our promise not to vote.
     promised = state.config.tuning.check_quorum and not request.disrupt and _has_leader(state)
     if request.term > state.term:
         if promised:
@@ -151,7 +152,7 @@ def _has_leader(state: State) -> bool:
 
 
 def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: ServerId = "") -> None:
-    """Candidate's side: count by voter, in this term and this ballot only."""
+    """Count a vote or pre-vote, if it answers the request that this server has under way."""
     readiness.note_vote_reply(state, sender, reply, server_id)
     if reply.term > state.term:
         become_follower(state, reply.term, None, f"{sender} is in term {reply.term}")
@@ -161,7 +162,7 @@ def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: Ser
     asking = state.pre_voting if reply.pre_vote else state.role is Role.CANDIDATE
     # A granted pre-vote carries the voter's own term, which may be behind ours.
     if asking and (reply.pre_vote or reply.term == state.term):
-        if reply.granted:  # so it answers our request of this term, and our log is unchanged
+        if reply.granted:  # the voter compared its log with ours, which has not changed since
             clock.learn(state, state.log.last_term, reply.time)
         state.votes[sender] = reply.granted
         _count(state)

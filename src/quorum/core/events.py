@@ -32,8 +32,8 @@ Ticket: TypeAlias = int
 class Recovered:
     """The persistent state of Figure 2, as loaded from storage at startup.
 
-    The log may begin before the snapshot's mark (a kept tail) but leaves no gap after it:
-    `entries.first <= mark.index + 1`.
+    The log may still have entries that the snapshot covers, but there is no gap between the
+    snapshot and the log: `entries.first <= mark.index + 1`.
     """
 
     term: Term = 0
@@ -61,7 +61,7 @@ class Received:
 class PeerStopped:
     """A peer's connection broke and its port is closed, so its process has probably ended.
 
-    Only a hint, which may be late or wrong.
+    This is only a hint, which may be late or wrong.
     """
 
     peer: NodeId

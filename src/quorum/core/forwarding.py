@@ -95,7 +95,8 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
     if reply.first is None:
         state.refuse(tag, Refusal[reply.refusal], reply.detail)
     elif reply.first <= state.applying:
-        state.refuse(tag, Refusal.UNKNOWN)  # it was applied before the answer came
+        # The entry was applied before the answer came, so its result is gone.
+        state.refuse(tag, Refusal.UNKNOWN)
     else:
         state.out.append(Admit(tag, reply.first, reply.term))
 

@@ -1,10 +1,11 @@
 """Leases: proof of leadership by clocks instead of messages (thesis 6.4.1).
 
 A follower that answers AppendEntries promises to vote for no other server until an election timeout
-has passed since it received the message. It tells the leader when that promise ends at the
-earliest, by the leader's clock: it counts from the time at which the leader sent the message, and
-is shorter by as much as the two clocks may differ in speed (`Config.lease_drift`). While promises
-of a majority last, no other server can be elected, so the leader may answer reads by itself.
+has passed since it received the message. The follower's reply says when that promise ends at the
+earliest, by the leader's clock. To be safe, the follower counts from the time at which the leader
+sent the message, and shortens the timeout by as much as the two clocks may differ in speed
+(`Config.lease_drift`). While the promises of a majority last, no other server can be elected, so
+the leader may answer reads by itself.
 
 A follower keeps its promise in every term (`election.on_request_vote`). It makes one exception: it
 votes for the server to which its leader transfers leadership. TimeoutNow and the requests for votes

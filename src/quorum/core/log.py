@@ -25,7 +25,7 @@ class Log:
     """Entries `first` to `last_index`, and the snapshot that replaces what came before."""
 
     mark: SnapshotMark
-    """The current snapshot; the log has no gap after it."""
+    """The current snapshot; the log has all entries that follow the snapshot."""
     first: Index
     base_term: Term
     """The term of the entry at `first - 1`."""

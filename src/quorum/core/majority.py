@@ -1,8 +1,9 @@
 """Pure functions that compute quorums.
 
-Every decision in Raft is a question of one kind: what has a majority reached? A log index (commit,
-§5.3), a round (reads, thesis 6.4), a moment (CheckQuorum, thesis 6.2). In a joint configuration a
-majority of both sets is needed (§6), so the answer is the lesser of the two.
+Most decisions of a leader ask for the highest value that a majority has reached. That value is a
+log index for a commit (§5.3), the number of a round for a read (thesis 6.4), or the time of the
+last contact for CheckQuorum (thesis 6.2). In a joint configuration a majority of both sets is
+needed (§6), so the answer is the lesser of the two.
 """
 
 from __future__ import annotations

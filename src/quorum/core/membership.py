@@ -1,10 +1,10 @@
 """Membership changes by joint consensus (§6).
 
-A configuration takes effect as soon as it is in the log, and is a function of the log
-(`Log.members`): truncation rolls it back, a snapshot replaces it. A change of voters goes through
-C_old,new, in which every decision needs both majorities; when that is committed, the leader at that
-time appends C_new. A leader that is not in C_new leads until C_new is committed, not counting
-itself, then steps down.
+A configuration takes effect as soon as it is in the log, and is derived from the log
+(`Log.members`). So truncating the log brings back the previous configuration, and installing a
+snapshot brings that of the snapshot. A change of voters goes through C_old,new, in which every
+decision needs both majorities; when that is committed, the leader at that time appends C_new. A
+leader that is not in C_new leads until C_new is committed, not counting itself, then steps down.
 
 A change is begun only when the one before it is over and the leader has committed an entry of its
 own term (the correction of 2015 to the thesis): two leaders can then never hold configurations
@@ -64,9 +64,10 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
 def _can_count_majority(state: State, voters: tuple[NodeId, ...], *, grace: bool = False) -> bool:
     """Return whether these voters have a majority without those that are down or have a new disk.
 
-    Otherwise the change would stop the cluster, and no further change could undo it. The ID of a
-    new disk is added only after the change is committed. With `grace`, those count as living that
-    have not answered this leader, but still have time to.
+    Without such a majority the change would stop the cluster, and no further change could undo it.
+    A voter with a new disk does not help, because its server ID is added only after the change is
+    committed. With `grace`, a voter also counts if it has not answered this leader yet, but has had
+    less than an election timeout to do so.
     """
     present, since = state.log.members.voters, state.now - state.config.election_timeout
     lost = [
@@ -109,10 +110,10 @@ def _of(names: Container[NodeId], pairs: Iterable[Pair]) -> tuple[Pair, ...]:
 
 
 def append_members(state: State, members: Members) -> Index:
-    """Append a configuration, with the disks of its voters as far as they are known."""
+    """Append a configuration, with the server IDs of its voters as far as they are known."""
     current = state.log.members
     ids = dict(current.server_ids)
-    if ids and not current.joint:  # C_new keeps the disks that have committed C_old,new
+    if ids and not current.joint:  # C_new must keep the server IDs of C_old,new
         for name, peer in state.peers.items():
             if peer.server_id and not current.is_voter(name):
                 ids.setdefault(name, peer.server_id)
@@ -161,7 +162,7 @@ def watch_learner(state: State, name: NodeId, peer: Progress) -> None:
     """Measure how fast a joining learner catches up, in rounds (thesis 4.2.1).
 
     "Each round replicates all the log entries present in the leader's log at the start of the
-    round"; when one has taken less than an election timeout, the server will not hold up the
+    round"; when a round has taken less than an election timeout, the server will not hold up the
     cluster as a voter.
     """
     if (peer.counts and name not in state.log.members.joining) or peer.match < peer.goal:
@@ -217,8 +218,9 @@ def has_vote(members: Members, state: State) -> bool:
 def has_removed(state: State, candidate: NodeId, request: RequestVote) -> bool:
     """Return True if the candidate was removed, and its log is too old to show that.
 
-    Leaders stop replicating to a server that they remove. It would otherwise ask for votes for
-    ever. If its log is newer than ours, it may have been added again instead.
+    Leaders stop replicating to a server that they remove. That server may never receive the entry
+    that removes it, and would ask for votes for ever unless the reply tells it. If the candidate's
+    log is as new as ours, we say nothing: a configuration that we lack may have added it again.
     """
     log = state.log
     if candidate in log.members.everyone or log.members_index > state.commit:

@@ -4,8 +4,8 @@ The transport identifies the sender. This module has only data; the rules are in
 References are to the Raft paper (Ongaro and Ousterhout, 2014, the extended version) by section and
 figure, and to Ongaro's thesis by chapter.
 
-Treat all of them as immutable. Those of every round, like the events and effects of every round,
-are not `frozen`, because a frozen instance takes three times as long to create.
+Treat all of them as immutable. The classes that every round of messages needs, here and among the
+events and effects, are not `frozen`, because a frozen instance takes three times as long to create.
 """
 
 from __future__ import annotations
@@ -95,8 +95,9 @@ class Entry:
 class Entries:
     """A run of consecutive log entries, as columns.
 
-    Columns make a run of any length cost a few list operations instead of one object per entry.
-    Treat a run as a value: nothing may change its columns once it is built.
+    Each field of the entries is kept in a sequence of its own. So handling a run of any length
+    takes a few list operations, and no object for each entry. Treat a run as a value: nothing may
+    change its columns once it is built.
     """
 
     first: Index
@@ -107,8 +108,9 @@ class Entries:
     kinds: bytes = b""
     payloads: tuple[bytes, ...] = ()
     packed: bytes | None = field(default=None, eq=False, repr=False, init=False)
-    """The run as `quorum.codec` packs it, kept once it is known, so that a run goes from the
-    socket to the disk, or from the caller to all followers, with its bytes copied only once."""
+    """The bytes of the run in the format of `quorum.codec`, once they are known. A follower writes
+    to its disk the bytes that it has received, and a leader encodes a run only once for all
+    followers."""
     last: Index = field(eq=False, repr=False, init=False)
     """Index of the last entry; one before `first` for an empty run."""
 
@@ -309,7 +311,7 @@ class Identity:
     cluster_id: ClusterId = ""
     """Empty as long as the sender does not know that its cluster has been founded."""
     proposed_id: ClusterId = ""
-    """Until then, the cluster ID in the sender's log, if it has one."""
+    """While `cluster_id` is empty: the uncommitted cluster ID in the sender's log, if any."""
 
 
 ANONYMOUS = Identity()
@@ -359,7 +361,7 @@ class AppendEntries:
     sent: float = 0.0
     """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
     time: int = 0
-    """The same moment in milliseconds of cluster time (see `extensions.clock`)."""
+    """When the leader sent it, in milliseconds of cluster time (see `extensions.clock`)."""
 
 
 @final
@@ -378,7 +380,7 @@ class AppendReply:
     version: int = 1
     """The highest version of commands that the follower's machine understands, or `NO_VERSION`."""
     promise: float = float("-inf")
-    """Until then, by the leader's clock, the follower votes for no other server."""
+    """The time, by the leader's clock, until which the follower votes for no other server."""
     release: int = 0
     """The `StateMachine.release` of the follower."""
 
@@ -405,7 +407,8 @@ class ConfirmReply:
 class InstallSnapshot:
     """Announces a snapshot from the leader (§7). The driver transfers the data.
 
-    It doubles as heartbeat of the transfer; the driver delivers the bytes as `SnapshotArrived`.
+    The message also counts as a heartbeat. When all data is on the follower's disk, the driver
+    there reports `SnapshotArrived`.
     """
 
     term: Term
@@ -448,7 +451,7 @@ class Forward:
     commands: tuple[bytes, ...]
     """The payloads of the entries."""
     kind: Kind = Kind.COMMAND
-    """With another kind there is one payload: the new configuration, or version."""
+    """For `MEMBERS` or `VERSION`, `commands` has one payload: the new configuration or version."""
     expected: Index | None = None
     """For a configuration: see `quorum.core.events.MembersProposed`."""
 

@@ -38,20 +38,21 @@ class Progress:
     """The leader's round when this peer was added. Replies to earlier rounds belong to a
     previous membership of the peer, and are ignored."""
     contact: float
-    """The time of its last answer, in seconds."""
+    """The time of the peer's last answer, in seconds."""
     match: Index = 0
-    """The highest entry known to be durable there (matchIndex)."""
+    """The highest entry known to be durable on the peer's disk (matchIndex)."""
     match_round: int = 0
-    """The round in which `match` last grew. Replies to later rounds cannot contradict it."""
+    """The round in which `match` last grew. If a reply to a later round shows a shorter log, that
+    reply is not merely delayed: the peer has lost entries."""
     mode: Mode = Mode.PROBE
     acked: int = 0
-    """The newest round it has answered."""
+    """The newest round that the peer has answered."""
     promise: float = float("-inf")
-    """Until then, by our clock, it votes for no other server (see `lease`)."""
+    """The time, by our clock, until which the peer votes for no other server (see `lease`)."""
     told: int = 0
-    """The newest round in which anything was sent to it."""
+    """The newest round in which anything was sent to the peer."""
     commit: Index = 0
-    """The commit index that was last sent to it."""
+    """The commit index that was last sent to the peer."""
     awaited: Index = 0
     """The newest entry for whose commit a caller at the peer waits, in order to read or write."""
     last_request: float = float("-inf")
@@ -68,11 +69,11 @@ class Progress:
     caught_up: bool = False
     """True if a joining learner's last round took less than an election timeout."""
     version: int = 0
-    """The highest version of commands that its machine understands; 0: it has not said so yet."""
+    """The highest version of commands that the peer's machine understands; 0 if unknown."""
     release: int = 0
-    """The `StateMachine.release` that it has reported with its version."""
+    """The `StateMachine.release` that the peer has reported with its version."""
     snapshot: Index = 0
-    """The index of the last snapshot that was sent to it; 0 when it has caught up since."""
+    """The index of the last snapshot that was sent to the peer; 0 once the peer has caught up."""
     snapshot_round: int = -1
     """The round in which that snapshot arrived. Rejections up to this round are out of date."""
     state_needed_at: Index = 0
@@ -82,11 +83,14 @@ class Progress:
     server_id: ServerId = ""
     """The peer's server ID: from its replies, or from the configuration until it has replied."""
     counts: bool = True
-    """True if its answers count for majorities (see `quorum.core.extensions.identity`)."""
+    """True if the peer's answers count for majorities (see `quorum.core.extensions.identity`)."""
 
     @property
     def has_answered(self) -> bool:
-        """True if it has answered this leader. Until then `contact` is only a grace period."""
+        """True if the peer has answered this leader.
+
+        Until then, `contact` is the time at which the leader began to send to the peer.
+        """
         return self.acked >= self.since
 
     def ready(self, inflight_max: int, inflight_bytes_max: int) -> bool:
@@ -105,7 +109,7 @@ class Progress:
             self.paused = True
 
     def matched(self, match: Index) -> bool:
-        """Record that the peer has stored entries up to `match`; return True if that is new."""
+        """Record that the peer has stored entries up to `match`; return True if `match` grew."""
         news = match > self.match
         if news:
             self.match = match
@@ -118,7 +122,8 @@ class Progress:
         if self.mode is _PROBE and match + 1 >= self.next:
             self.mode = Mode.REPLICATE
         elif self.mode is Mode.SNAPSHOT and match >= self.snapshot:
-            # The transfer's receipt may get lost, but this reply proves the installation.
+            # The event `SnapshotSent` may never report success, but this reply proves that the peer
+            # has installed the snapshot.
             self.probe(match + 1)
             self.mode = Mode.REPLICATE
         return news

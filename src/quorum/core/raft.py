@@ -152,14 +152,15 @@ class Raft:
         )
         state.comparison.is_required = must_agree
         if config.lease_drift is not None:
-            state.heard = now  # a lease granted before a restart must expire first
+            # This server may have promised a leader before the restart not to vote (see `lease`).
+            state.heard = now
         if applied:
             state.unsnapshotted_bytes = log.size(log.mark.index + 1, applied + 1)
         elif log.mark.index:
             state.out.append(Restore(log.mark))
         identity.note_cluster(state)
         state.restart_election_timer()
-        if config.campaign_at_start:  # after a twentieth of the timeout, so that ties are rare
+        if config.campaign_at_start:  # a short, but still random, wait avoids split votes
             state.election_deadline = now + (state.election_deadline - now) / 20
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
@@ -301,7 +302,8 @@ class Raft:
         if type(message) is VoteReply:
             election.on_vote_reply(state, sender, message, server_id)
             return
-        self._notice_term(sender, message.term)  # the other messages share the rule on terms
+        # All messages but votes obey the same rule on terms.
+        self._notice_term(sender, message.term)
         if message.term < state.term:
             self._reject_stale(sender, message)
         elif type(message) is AppendReply:
@@ -353,7 +355,7 @@ class Raft:
             snapshots.on_snapshot_arrived(self._state, event)
 
     def _on_forwarded_change(self, sender: NodeId, message: Forward) -> None:
-        """Treat a follower's request like one of our own, and send it the answer."""
+        """Handle a change of members or version that a follower has forwarded, and answer it."""
         state, (payload,) = self._state, message.commands
         if forwarding.note_received(state, sender, message):
             return
@@ -383,7 +385,9 @@ class Raft:
         state = self._state
         match message:
             case AppendEntries() | InstallSnapshot() | ConfirmLeader():
-                # No round: the sender may have restarted, and use the same number in this term.
+                # The reply has round 0, not the round of the request. The sender may have restarted
+                # and won our present term, and would then take the old number for a round of that
+                # term.
                 state.send(sender, state.reply(0, None))
             case ReadIndex():
                 state.send(sender, ReadIndexReply(state.term, message.context, None))
@@ -410,7 +414,7 @@ class Raft:
                 clock.stamp_if_idle(state)
                 comparison.exchange_if_due(state)
             for peer in state.peers.values():
-                # The answer is long overdue: a probe got lost, so send another.
+                # A probe that is still unanswered at a heartbeat may be lost, so allow another one.
                 peer.paused = peer.paused and peer.mode is not Mode.PROBE
 
     def _act(self) -> None:
@@ -441,7 +445,7 @@ class Raft:
             self._apply()
 
     def _lead(self) -> None:
-        """Do the duties of a leader that are due, in this order."""
+        """Do what a leader must do at the end of a step: commit, append, send and confirm reads."""
         state, log = self._state, self._state.log
         if state.commit < log.last_index:
             replication.advance_commit(state)
@@ -495,7 +499,7 @@ class Raft:
         state.mail.clear()
 
     def _apply(self) -> None:
-        """Apply what is committed, in runs, and never ahead of our own disk.
+        """Hand the state machine the entries that are committed, and durable on our own disk.
 
         "If commitIndex > lastApplied: increment lastApplied, apply log[lastApplied] to state
         machine" (Figure 2, All Servers).

@@ -1,12 +1,13 @@
 """Linearizable reads without writing to the log: ReadIndex (thesis 6.4).
 
-1. The leader must have committed an entry of its own term; until then it may not know what is
-   committed (§8). Reads that come earlier wait.
-2. It notes its commit index as the read's index.
-3. It makes sure that it still leads: a round of messages *after* the read came, answered by a
-   majority. Rounds are numbered, and an answer to an earlier round proves nothing. All reads of one
-   step share a round, of AppendEntries or of the cheaper messages in `confirmation`.
-4. Once the machine has applied up to the read's index, the read may look at it.
+1. The leader must have committed an entry of its own term; until then it may not know which entries
+   are committed (§8). Reads that come earlier wait.
+2. The leader notes its commit index as the read's index.
+3. The leader makes sure that it still leads: it sends a round of messages *after* the read came,
+   and waits until a majority has answered. Rounds are numbered, and an answer to an earlier round
+   proves nothing. All reads of one step share a round, of AppendEntries or of the cheaper messages
+   in `confirmation`.
+4. Once the machine has applied up to the read's index, the read may look at the state.
 
 A follower asks the leader for steps 1 to 3 and does step 4 itself. If the leader and that follower
 are a majority, as they are among three voters, the request itself replaces the round of step 3.
@@ -30,7 +31,8 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
     confirmed_at, index = state.fresh
     within_reach = index <= state.commit or state.leader is not None
     if within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
-        # Confirmed a moment ago, for another reader: fresh enough for this one.
+        # This caller accepts a state that is `max_age` old, and an earlier read was confirmed
+        # within that time. So the index of the earlier read is good enough.
         state.waiting_reads.append((index, (event.tag,)))
         answer(state)
     elif state.leader is None:
@@ -48,7 +50,8 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
 def leased_index(state: State) -> tuple[Index, float]:
     """Return the read index under the lease, and the time until which it is valid.
 
-    The lease stands for steps 1 and 3. The answer is valid until the next step.
+    A valid lease replaces steps 1 and 3. The result must not be used after the next call of
+    `Raft.step`, which may raise the commit index or end the lease.
     """
     is_ready = state.leader == state.id and state.applied >= state.commit
     return state.commit, lease_end(state) if is_ready else float("-inf")
@@ -198,7 +201,8 @@ def refuse_all(state: State) -> None:
 def forget_asked(state: State) -> None:
     """Refuse the reads that wait for a former leader, whose replies may never arrive.
 
-    Reads that wait for an index are refused too, unless it is known to be committed.
+    A read that has its index already is refused too, unless this server knows that the index is
+    committed. Without a leader, the entries up to that index may never arrive.
     """
     for asked in state.asked.values():
         for tag in asked.tags:

@@ -1,8 +1,9 @@
 """Log replication (§5.3), the commit rule (§5.4.2) and pipelining (thesis 10.2).
 
 At the end of each step, the leader sends the new entries to every follower whose window has room,
-in parallel with its own disk write. It does not wait for replies. After a rejection it returns to
-probing, and skips a whole term at a time.
+in parallel with its own disk write. It does not wait for the replies to earlier messages. When a
+follower rejects a message, the leader searches for the last entry that both logs share (probing),
+and goes back a whole term with each attempt.
 
 The follower applies the rules of Figure 2's "AppendEntries RPC" in order, and acknowledges entries
 only when they are durable.
@@ -60,7 +61,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         state.leader_commit = message.commit
     log, entries = state.log, message.entries
     if state.commit > state.applied and entries.terms and state.is_backlogged:
-        return  # as if the message were lost (see `backlog`)
+        return  # the state machine is too far behind: drop the entries (see `backlog`)
     if entries.first <= state.commit:
         # Skip committed entries: `screening` has compared them with this log.
         if entries.last < state.commit:
@@ -71,7 +72,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         # "Reply false if log doesn't contain an entry at prevLogIndex whose term matches
         # prevLogTerm" (§5.3)
         hint = log.last_within(message.previous_index - 1, message.previous_term)
-        hint = max(hint, state.commit)  # what is committed is the same everywhere
+        hint = max(hint, state.commit)  # committed entries match the leader's for certain
         term = log.term_at(hint)
         promise = lease.promise(state, message)
         state.send(sender, state.reply(message.round, None, hint, term or 0, promise=promise))
@@ -79,7 +80,8 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     agreed = log.agreement(entries)
     if agreed < entries.last:
         # "If an existing entry conflicts with a new one (same index but different terms), delete
-        # the existing entry and all that follow it": only then; a late message truncates nothing.
+        # the existing entry and all that follow it". The log is truncated only at a conflict,
+        # because a delayed message must not remove the newer entries that follow its own.
         if agreed < log.last_index:
             _truncate(state, agreed + 1)
         # "Append any new entries not already in the log"
@@ -92,7 +94,8 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     if message.commit > state.commit and match > state.commit:
         state.commit = min(message.commit, match)
     if not message.entries.terms and match > state.gate.durable:
-        # A heartbeat is answered at once, for what is durable so far, however slow the disk is.
+        # Answer a heartbeat at once, and acknowledge only the entries that are durable so far.
+        # Otherwise a slow disk would make this follower look dead to the leader.
         match = state.gate.durable
     late = match > state.gate.durable
     reply = state.reply(message.round, match, promise=lease.promise(state, message))
@@ -105,7 +108,7 @@ def follow(state: State, leader: NodeId) -> None:
     if state.leader != leader:
         become_follower(state, state.term, leader, f"{leader} leads")
     state.heard = state.now
-    state.removed = False  # a leader that replicates to us has let us in again
+    state.removed = False  # a leader sends entries only to members, so we were added again
     state.restart_election_timer()
 
 
@@ -149,7 +152,8 @@ def on_append_reply(
         peer.state_needed_at = 0
     if reply.round > peer.acked:
         peer.acked = reply.round
-    if reply.promise > peer.promise:  # a valid promise starts in the past, so cap it
+    # No valid promise lasts longer than an election timeout from now.
+    if reply.promise > peer.promise:
         peer.promise = min(reply.promise, state.now + state.config.election_timeout)
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
@@ -192,14 +196,14 @@ def advance_commit(state: State) -> None:
 def replicate(state: State) -> None:
     """Send each follower the entries that fit into its window, or a heartbeat if one is due."""
     notice = state.now >= state.commit_notice
-    awaited = state.reads[-1].round if state.reads else 0  # the newest read waits for this round
+    awaited = state.reads[-1].round if state.reads else 0  # the newest read needs this round
     if state.beat:
         state.heartbeat_deadline = state.now + state.config.heartbeat
         awaited = state.round + 1
     if awaited <= state.round and not notice and not _any_peer_lags(state):
         return
     recipients = state.begin_round(to_all=state.beat or notice)
-    runs: dict[Index, AppendEntries] = {}  # followers in step with each other share a message
+    runs: dict[Index, AppendEntries] = {}  # followers that need the same entries share one message
     for name, peer in recipients.items():
         if peer.next <= state.log.last_index:
             _send_entries(state, name, peer, runs)
@@ -255,7 +259,8 @@ def _send_entries(
 def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
     """Send an empty AppendEntries.
 
-    It asks about the entry before `next`, so it also finds out whether anything sent was lost.
+    The message names the last entry that was sent to the peer as its previous entry. So the peer
+    rejects the heartbeat if an earlier message was lost, and the leader sends the entries again.
     """
     previous_term = state.log.term_at(peer.next - 1)
     if previous_term is None:

@@ -27,7 +27,7 @@ def become_follower(state: State, term: Term, leader: NodeId | None, because: st
         clock.learn(state, state.term, state.stamp())
     if term > state.term:
         state.term = term
-        state.vote = None  # in the same term a vote stands, whatever else changes
+        state.vote = None  # only a new term allows a new vote
         state.hard_changed = True
     if state.is_leader:
         _step_down(state)
@@ -81,10 +81,12 @@ def become_leader(state: State) -> None:
 
 
 def on_part_received(state: State, peer: NodeId) -> None:
-    """Count a part of a large message as contact: heartbeats and answers wait behind it.
+    """Count the arrival of a part of a large message as contact with its peer.
 
-    It confirms no round, so neither reads nor leases rely on it. A follower also waits longer for
-    answers of the leader, but not for ever, as they may have been lost.
+    Heartbeats and answers queue behind a large message, so their absence does not mean that the
+    peer has failed. Such contact confirms no round, so neither reads nor leases rely on it. A
+    follower also extends the deadlines of its requests to the leader, but not for ever, because the
+    answers may have been lost.
     """
     if state.is_leader:
         if peer in state.peers:
@@ -108,7 +110,8 @@ def quorum_contact(state: State) -> float:
 def withdraw(state: State) -> None:
     """Neither lead nor follow while the disk is stalled, so that all requests are refused.
 
-    This server also ignores messages meanwhile. To the others it is down, which they can handle.
+    This server also ignores messages meanwhile. To the other servers it looks as if it had crashed,
+    which Raft tolerates.
     """
     if state.is_leader or state.leader is not None:
         because = f"a write is under way for over {state.config.disk_grace} s"

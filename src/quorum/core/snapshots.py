@@ -1,8 +1,8 @@
 """Log compaction and InstallSnapshot (§7). The core handles the marks; drivers move the data.
 
 A server takes a snapshot when it has applied enough bytes since the last one, or when its driver
-asks, because it has measured that the log is expensive to apply. When the snapshot is durable, the
-core drops the log before it, except for a tail for followers that are a little behind.
+asks for one, for example because replaying the log would take long. When the snapshot is durable,
+the core drops the log before it, except for a tail for followers that are a little behind.
 
 A snapshot of the leader is complete and durable on this server's disk before the core
 learns of it. It replaces the log and the state of the machine, unless this server has all of these
@@ -37,7 +37,10 @@ def take_if_due(state: State) -> None:
 
 
 def _is_long(state: State) -> bool:
-    """Return whether a test wants a snapshot. Each server has its own index in each interval."""
+    """Return whether `Tuning.snapshot_entries`, which tests set, calls for a snapshot.
+
+    Each server has its own index within the interval, so that the servers take turns.
+    """
     interval = state.config.tuning.snapshot_entries
     if interval is None:
         return False
@@ -46,7 +49,10 @@ def _is_long(state: State) -> bool:
 
 
 def _is_large(state: State) -> bool:
-    """Return whether the applied bytes call for a snapshot. Each server has its own threshold."""
+    """Return whether enough bytes were applied since the last snapshot to take another one.
+
+    Each server has its own threshold, so that the servers are not all busy at the same time.
+    """
     entries = state.applying - state.log.mark.index
     left = state.config.snapshot_bytes - state.unsnapshotted_bytes - ENTRY_BYTES * entries
     spread = state.config.snapshot_bytes // 2
@@ -67,9 +73,9 @@ def turn_of(server: NodeId, members: Members) -> int:
 def entries_needed(state: State, stop: Index, tail: int) -> int:
     """Return how many entries before `stop` to keep: the tail, or more for a follower.
 
-    A follower that receives a snapshot needs all entries after it. If they were dropped meanwhile,
-    it would need the next snapshot, and under load it would never catch up. A follower that
-    the current rounds leave out needs the entries that were held back.
+    A follower that receives a snapshot needs all entries after it. If those entries were dropped
+    meanwhile, the follower would need the next snapshot too, and under load it would never catch
+    up. A follower that `thrift` has deferred needs the entries that were held back.
     """
     log, config, keep = state.log, state.config, tail
     since = state.now - CATCH_UP_TIMEOUTS * config.election_timeout
@@ -98,7 +104,7 @@ def on_compacted(state: State, mark: SnapshotMark, *, keep_tail: bool) -> None:
     if not keep_tail and mark.index >= log.mark.index:
         log.compact(mark, 0)
         state.out.append(Trim(mark, log.first, log.base_term))
-    elif mark.index > log.mark.index:  # else the leader's snapshot was faster
+    elif mark.index > log.mark.index:  # else a newer snapshot of the leader was installed meanwhile
         stop = mark.index + 1
         keep = min(config.tail_entries, stop - log.first)
         while log.size(stop - keep, stop) > config.snapshot_bytes:

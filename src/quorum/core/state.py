@@ -59,7 +59,7 @@ class Read:
     round: int
     begun: float
     tags: tuple[Tag, ...]
-    """Our own readers; empty when a follower asked."""
+    """The tags of the local callers; empty if a follower has asked for the read index."""
     asker: NodeId | None = None
     context: int = 0
 
@@ -90,7 +90,7 @@ class Pause:
 
     term: Term
     first: Index
-    """No command follows this entry."""
+    """The no-op entry with which the pause began. The log has no command after it."""
     deadline: float
 
 
@@ -104,7 +104,7 @@ class Difference:
     others: tuple[NodeId, ...]
     """The servers that have another state."""
     outvoted: bool
-    """True if they are a majority with one state. False if no state has a majority."""
+    """True if those servers are a majority with equal states. False if no state has a majority."""
 
     def __str__(self) -> str:
         names = ", ".join(self.others)
@@ -131,13 +131,15 @@ class Comparison:
     was_outvoted: bool = False
     """The leader says that our state differed from the majority's when it was last compared."""
     is_required: bool = False
-    """True until this server has agreed with a majority since its start; it is not ready."""
+    """True while this server is not ready, because no comparison since its start has shown that it
+    has the state of the majority."""
     minority: frozenset[NodeId] = frozenset()
     """The servers, learners too, that differed from us and the majority when last compared."""
     outvoted_peers: dict[NodeId, ServerId] = field(factory=dict)
     """The voters whose states were last seen to differ from the majority's, with their disks."""
     results: dict[NodeId, tuple[tuple[Index, Index], Index, int]] = field(factory=dict)
-    """For each peer: both `Digest.start`, the last compared index, and the gap between the sums."""
+    """For each peer: our `Digest.start` and the peer's, the last index that was compared, and the
+    difference between the two `Digest.results` at that index."""
     environments: dict[NodeId, str] = field(factory=dict)
     """The environment of each peer that was last compared with ours."""
     next_exchange: float = float("-inf")
@@ -159,7 +161,7 @@ class State:
     vote: NodeId | None
     """votedFor"""
     vote_server_id: ServerId = ""
-    """The disk of that candidate, unless this server has restarted since it voted."""
+    """The server ID of the candidate in `vote`. It is not saved, so a restart empties it."""
     log: Log
     """log[]"""
     gate: DurabilityGate
@@ -180,12 +182,12 @@ class State:
     applied: Index
     """lastApplied, as the driver reported it"""
     applying: Index
-    """Handed to the driver with `Apply` so far: applied <= applying <= commit."""
+    """The last entry that was handed to the driver with `Apply`: applied <= applying <= commit."""
     leader_commit: Index = 0
     """The highest commitIndex that a leader has sent us; our own may be behind it."""
     role: Role = Role.FOLLOWER
     is_leader: bool = False
-    """True if the role is `Role.LEADER`. Each step asks several times."""
+    """True if the role is `Role.LEADER`. It is a field because each step reads it several times."""
     leader: NodeId | None = None
     """The leader of this term, if it is known; also None for a leader without a majority."""
     heard: float = float("-inf")
@@ -205,13 +207,15 @@ class State:
     peers: dict[NodeId, Progress] = field(factory=dict)
     """nextIndex[] and matchIndex[]"""
     term_start: Index = 0
-    """The index of our no-op: from here on entries commit by counting (§5.4.2)."""
+    """The index of the first entry of our term. Only entries from here on may be committed by
+    counting their replicas (§5.4.2)."""
     founding: bool = False
     """Our term opens with the bootstrap of the cluster, which is not committed yet."""
     disks_changed: bool = False
     """A voter may have answered from a disk that the configuration does not name."""
     round: int = 0
-    """The number of the heartbeat round. Replies echo it, which proves when we still led."""
+    """The number of the heartbeat round. Replies echo the number, so the leader knows that a reply
+    was sent after that round began."""
     timeout_now_sent: bool = False
     """True if this leader has sent TimeoutNow in its term (see `lease`)."""
     heartbeat_deadline: float = float("inf")
@@ -229,7 +233,8 @@ class State:
     answered: dict[NodeId, float] = field(factory=dict)
     """The time at which each voter last answered a RequestVote."""
     supporters: dict[NodeId, ServerId] = field(factory=dict)
-    """The disk of each voter whose last answer to a RequestVote was yes, counted or not."""
+    """The server ID of each voter that granted our last RequestVote, even if the vote did not count
+    because the configuration names another server ID."""
     warned: dict[str, float] = field(factory=dict)
     """The time at which each kind of warning was last logged."""
     removed: bool = False
@@ -241,7 +246,7 @@ class State:
     pace_goal: Index = 0
     """The cluster's commit index when the state machine last reached this goal."""
     pace_began: float = float("-inf")
-    """The time at which that happened."""
+    """The time at which `pace_goal` was set."""
 
     # The comparison of replicas (see `comparison`)
     comparison: Comparison = field(factory=Comparison)
@@ -250,13 +255,13 @@ class State:
 
     # Reads
     reads: deque[Read] = field(factory=deque)
-    """Leader: not confirmed yet, oldest round first."""
+    """Leader: the reads that no round has confirmed yet, oldest first."""
     early_reads: list[Tag | tuple[NodeId, int]] = field(factory=list)
     """Leader: reads that wait for the first commit of this term (§8)."""
     waiting_reads: deque[tuple[Index, tuple[Tag, ...]]] = field(factory=deque)
     """Confirmed reads whose index is not applied yet."""
     asked: dict[int, Asked] = field(factory=dict)
-    """Follower: sent to the leader, by context."""
+    """Follower: the `ReadIndex` requests that the leader has not answered, by request ID."""
     context: int = 0
     """The newest request ID; see `new_context`."""
     fresh: tuple[float, Index] = (float("-inf"), 0)
@@ -264,7 +269,7 @@ class State:
 
     # Forwarded proposals
     forwarded: dict[int, Asked] = field(factory=dict)
-    """Follower: sent to the leader and not answered, by context."""
+    """Follower: the `Forward` requests that the leader has not answered, by request ID."""
     seen_forwards: dict[tuple[NodeId, int], None] = field(factory=dict)
     """Leader: the requests that followers forwarded in this term, oldest first."""
 
@@ -282,7 +287,8 @@ class State:
     # Work deferred to the end of the step
     out: list[Effect] = field(factory=list)
     mail: list[tuple[Send, bool]] = field(factory=list)
-    """Messages of this step, and whether they need everything written so far to be durable."""
+    """The messages of this step, each with a flag: True if the message must wait until all entries
+    that were appended so far are durable."""
     hard_changed: bool = False
     """Term or vote changed in this step."""
     unsaved: Index | None = None
@@ -315,7 +321,11 @@ class State:
         return AppendReply(self.term, round, match, hint, hint_term, version, promise, release)
 
     def acknowledge(self, to: NodeId, reply: AppendReply, *, durable: bool) -> None:
-        """Answer the leader; a better answer in the same step replaces the one before."""
+        """Send the leader an `AppendReply`.
+
+        If the previous message of this step acknowledges no more entries than this one, it is
+        dropped, because the leader would learn nothing from it.
+        """
         if self.mail:
             last, needs = self.mail[-1]
             previous = last.message
@@ -374,7 +384,8 @@ class State:
         """Return a new ID for a request to the leader.
 
         IDs are not reused after a restart either, because a delayed reply must not match a newer
-        request. The time is part of the first one, since a driver may use its seed again.
+        request. So the first ID is random. The time is added to it, because a driver may use the
+        same random seed for each start.
         """
         if not self.context:
             self.context = (self.random.getrandbits(62) + int(self.now * 1e9)) % 2**62

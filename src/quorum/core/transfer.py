@@ -53,7 +53,7 @@ def note_leader(state: State, leader: NodeId) -> None:
 
 
 def tell_predecessor(state: State) -> None:
-    """Tell the leader that has handed over that this server leads, unless heartbeats do so."""
+    """Tell the former leader that its transfer has succeeded, if it gets no heartbeats from us."""
     if state.predecessor is not None and state.predecessor not in state.peers:
         state.send(state.predecessor, ConfirmLeader(state.term, state.round))
 
@@ -61,7 +61,8 @@ def tell_predecessor(state: State) -> None:
 def is_ready(state: State, transfer: Transfer) -> bool:
     """Return whether the target's log "matches the leader's", and no further entry is due.
 
-    A joint configuration is followed by another entry, without which the target would lose.
+    After a joint configuration the leader still has to append the final one. A target that lacked
+    that entry would lose the election to voters that have it.
     """
     return state.peers[transfer.to].match == state.log.last_index and not state.log.members.joint
 

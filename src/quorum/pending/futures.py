@@ -28,11 +28,12 @@ from quorum.errors import (
 )
 
 MakeError: TypeAlias = Callable[[], QuorumError]
-"""Makes an error. Each caller gets its own, because a shared one would collect all tracebacks."""
+"""Makes an error. Each caller gets its own exception object, because a shared one would collect the
+tracebacks of all callers."""
 
 
 class Result(outcome.Outcome[Any]):
-    """Like `outcome.Value`, but cheaper, and many tasks may receive the same one."""
+    """Like `outcome.Value`, but cheaper to create, and it can be unwrapped more than once."""
 
     __slots__ = ("value",)
     __setattr__ = object.__setattr__
@@ -65,19 +66,21 @@ Callback: TypeAlias = Callable[["outcome.Maybe[Any]"], None]
 class Future:
     """The result that one caller waits for.
 
-    Each request creates one, so it has no constructor, and its defaults belong to the class.
+    Each request creates a future, so that must be cheap. Therefore the class has no constructor,
+    and the defaults of its fields are class attributes.
     """
 
     result_count: int = 0
-    """The number of results that make up the answer, as a list; 0: one result, as it is."""
+    """For a request with several commands, the length of the list of results that the caller gets.
+    0 means that the caller gets a single result, not a list."""
     results: Sequence[Any] = ()
-    """The results so far, of `result_count`."""
+    """The results that have arrived so far, if the caller waits for a list."""
     _callback: Callback | None = None
     _early: outcome.Maybe[Any] | None = None
     """The outcome, if it came before the caller began to wait."""
 
     def then(self, callback: Callback) -> None:
-        """Register the one callback for the outcome; it is called at once if that is known."""
+        """Register the only callback. It is called at once if the outcome is known already."""
         self._callback = callback
         if self._early is not None:
             callback(self._early)
@@ -110,7 +113,7 @@ class SharedFuture:
     """The result that several readers wait for."""
 
     callers: int = 1
-    """The number of requests that share it, including cancelled ones."""
+    """The number of requests that share this future, including cancelled ones."""
     expires: float = inf
     """The time, on the driver's clock, at which the callers get an error."""
     _callbacks: tuple[Callback, ...] = ()
@@ -118,7 +121,7 @@ class SharedFuture:
     _error: MakeError | None = None
 
     def then(self, callback: Callback) -> None:
-        """Register one more callback for the outcome; it is called at once if that is known."""
+        """Register one more callback. It is called at once if the outcome is known already."""
         if self._error is not None:
             callback(outcome.Error(self._error()))
         elif self._result is not None:
@@ -152,9 +155,11 @@ class Group:
     has_lists: bool = False
     """True if a caller waits for a list of results."""
     change: bool = False
-    """True for a change of members: it ends with the configuration that follows its entry."""
+    """True for a change of members. A change of voters is complete only when the final
+    configuration is applied, which follows the joint configuration at the request's own index."""
     leaves: bool = False
-    """True if the change removes this server, which then does not see the end of it."""
+    """True if the change removes this server, which may then never receive the final
+    configuration."""
     first: Index = 0
     """Index of the first entry without a result, once the request is in the log."""
     stop: Index = 0
@@ -163,7 +168,7 @@ class Group:
     expires: float = inf
     """The time, on the driver's clock, at which the callers get an error."""
     has_lost_leader: bool = False
-    """True if the leader that appended its entries is gone."""
+    """True if the leader that appended the entries of this group is gone."""
 
     @property
     def entries(self) -> int:
@@ -268,7 +273,7 @@ def skipped() -> ProposalError:
 
 
 def overdue(silent: tuple[NodeId, ...] = ()) -> ProposalError:
-    """Return the error for a command that the log has not decided since the leader was lost."""
+    """Return the error for a command whose outcome is still unknown long after its leader left."""
     reason = f" ({', '.join(silent)} do not answer)" if silent else ""
     return Indeterminate(f"the leader was lost, and no new one has decided since{reason}")
 

@@ -5,15 +5,18 @@ A proposal goes through three stages:
 1. *Gathered*: the commands that callers propose between two steps of the core become one event.
 2. *Asked*: the core has the event, and will admit or refuse it.
 3. *Admitted*: the commands have an index and a term in the log. The entry that is later applied at
-   that index decides. If it has the same term, it is this command (Log Matching Property, §5.3). If
-   it has another term, the command never happens. The same holds if an entry of a later term is
-   applied *before* that index, because terms never decrease along a log.
+   that index decides the outcome. If that entry has the same term, it is this command (Log Matching
+   Property, §5.3). If the entry has another term, the command will never be applied. The same holds
+   if an entry of a later term is applied *before* that index, because terms never decrease along a
+   log.
 
-A server that lost its leader may never see an entry that decides. Its callers then wait for
-`DOUBT_TIMEOUTS` election timeouts at most. No request waits longer than `Pending.timeout`. One
-timer serves all of them, because a cancel scope for each would cost much of the throughput.
+A server that lost its leader may never apply an entry that decides the outcome. Its callers then
+wait for `DOUBT_TIMEOUTS` election timeouts at most. No request waits longer than `Pending.timeout`.
+One timer serves all requests, because a cancel scope for each request would cost much of the
+throughput.
 
-A proposal has its own `Future`, and readers share one. All callers of a batch are woken in a loop.
+Each proposal has its own `Future`. Reads that arrive between the same two steps share a
+`SharedFuture`, because one confirmation serves them all.
 """
 
 from __future__ import annotations
@@ -111,7 +114,8 @@ class Pending(Generic[F, S]):
         self._entries_max = min(config.tuning.entries_max, COMMANDS_MAX)
         self._lone_batches = 0
         self.on_request: Callable[[], None] = lambda: None
-        """Called when `gather` has a new event. It may complete the request at once."""
+        """Called when `gather` has a new event to return. The driver may step the core inside this
+        call, so the request may be complete before its future is returned."""
         self.silent_voters: Callable[[], tuple[NodeId, ...]] = tuple
         """Returns the voters that do not answer, for the texts of errors."""
         self.timeout = inf
@@ -254,7 +258,7 @@ class Pending(Generic[F, S]):
         self._sweep()
 
     def configured(self, index: Index) -> None:
-        """End the changes of members before this index, where a final configuration was applied."""
+        """Complete the changes of members up to `index`, which holds a final configuration."""
         for group in self._admitted:
             if group.change and group.first == group.stop <= index + 1:
                 self._waiting -= len(group.waiters)
@@ -264,8 +268,9 @@ class Pending(Generic[F, S]):
     def skipped(self, index: Index, term: Term) -> None:
         """Settle requests after a snapshot has replaced all entries up to `index`.
 
-        Their outcome is unknown here. `term` is that of the entry at `index`; it may supersede
-        later requests.
+        This server never applies those entries, so the outcome of their requests is unknown. `term`
+        is the term of the entry at `index`. A request with a later index and an older term can no
+        longer be applied, and fails as superseded.
         """
         for group in self._admitted:
             if group.first <= index:
@@ -352,7 +357,11 @@ class Pending(Generic[F, S]):
         )
 
     def _group_with_room(self, entries: int, size: int) -> Group:
-        """Count a caller and return its group. The core admits whole groups, so they are small."""
+        """Count a caller, and return the group to which its commands are added.
+
+        The core admits or refuses a group as a whole, so a group is kept to the size of one
+        message.
+        """
         if size > self._config.command_bytes_max:
             raise ValueError(
                 f"{size} bytes in one call are above command_bytes_max "
@@ -406,7 +415,7 @@ class Pending(Generic[F, S]):
         return waiter
 
     def _decide(self, group: Group, run: Entries, results: Sequence[Any]) -> None:
-        """Settle the part of this group that the run decides, from `group.first` on."""
+        """Answer the callers of this group whose indexes are among these applied entries."""
         start = group.first - run.first
         stop = min(group.stop, run.last + 1) - run.first
         if start < 0:
@@ -440,7 +449,10 @@ class Pending(Generic[F, S]):
 
 
 def _count_from(terms: Sequence[Term], start: int, stop: int, term: Term) -> int:
-    """Count the entries of `term` from `start` on. If the first and last have it, all do."""
+    """Count the consecutive entries of `term` from `start` on, up to `stop`.
+
+    Terms never decrease along a log, so if the first and the last entry have the term, all do.
+    """
     if terms[start] == term == terms[stop - 1]:
         return stop - start
     happened = start

@@ -17,7 +17,11 @@ ENTRY_BYTES = 64
 
 @define
 class Backlog:
-    """Measures the entries that are committed but not applied, and looks at each only twice."""
+    """Measures the entries that are committed but not applied.
+
+    It keeps a running total, so each entry is measured only when it is committed and when it is
+    applied, however long the backlog is.
+    """
 
     _applied: Index = 0
     _commit: Index = 0

@@ -4,15 +4,18 @@ A deadline in cluster time means the same on every replica, whatever their own c
 time runs at the pace of the leader's clock (`State.stamp`), and stands still while there is no
 leader. It never runs faster than the leaders' clocks, so a lease never ends early.
 
-A new leader continues from the latest time that it knows. The log alone would lose all the time
-since its last entry, so there are three more sources:
+A new leader continues from the latest time that it knows. If it knew only the stamp of its last
+entry, the cluster would lose all the time that has passed since that entry. So there are three more
+sources:
 
-1. Each AppendEntries carries the leader's time, also a heartbeat.
-2. Each vote carries the voter's time, for a candidate that has restarted.
-3. With `Tuning.stamp_interval`, an idle leader appends no-op entries, for a restart of all servers.
+1. Each AppendEntries carries the leader's time, even if it is only a heartbeat.
+2. Each vote carries the voter's time, because a candidate that has restarted has forgotten its own.
+3. With `Tuning.stamp_interval`, an idle leader appends no-op entries, so that the time survives a
+   restart of all servers.
 
-Only a time of the term of the log's last entry is used. The leader of another term may not have had
-that entry, so its time may be ahead of the entry's stamp by more than has passed.
+A server uses such a time only if it comes from the leader that appended the last entry of the
+server's log. The leader of another term may never have had that entry, and its clock may be far
+ahead of the entry's stamp. Continuing from that clock could end a lease early.
 """
 
 from __future__ import annotations

@@ -7,19 +7,20 @@ and once in each election timeout. Each follower answers with its own. The log i
 
 Each server judges itself, at each index for which others have a digest too:
 
-- A majority of the voters has its state: it is right, whatever it was before.
-- A majority has one other state: it is *outvoted*. It refuses commands and linearizable reads (see
-  `outvoted`), and hands over its leadership. It still votes and stores entries, so the cluster
-  tolerates as many failures as before.
-- The states differ, and none has a majority: it says so and goes on, because nothing shows which
-  one is right. So a difference never stops a majority.
+- If a majority of the voters has the same state as this server, this server is right, even if it
+  differed earlier.
+- If a majority agrees on another state, this server is *outvoted*. It refuses commands and
+  linearizable reads (see `outvoted`), and hands over its leadership. It still votes and stores
+  entries, so the cluster tolerates as many failures as before.
+- If the states differ and none has a majority, this server logs that and goes on, because nothing
+  shows which state is right. So a difference never stops a majority.
 
 A server that has started with other code may differ from its first entry on. So it is not ready
 before it has agreed with a majority once, and a rollout stops at the first server that differs.
 
-A restart makes an outvoted server forget the finding, but may not repair it. So the others remember
-it. Until the next comparison the leader refuses that server's reads and commands, and reminds it of
-the finding, so that it is not ready.
+A restart makes an outvoted server forget the finding, but may not repair its state. So the other
+servers remember the finding. Until the next comparison the leader refuses that server's reads and
+commands, and reminds it of the finding, so that it is not ready.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ from quorum.core.messages import DIGESTS_MAX, Digest, Digests, Index, NodeId, Se
 from quorum.core.state import Difference, State, Transfer
 
 OWN_DIGESTS_MAX: Final = 1024
-"""Digests that a server keeps of its own state, for those of others that are still to come."""
+"""The number of its own digests that a server keeps, because the digests of other servers for the
+same indexes may arrive much later."""
 
 PATIENCE_TIMEOUTS: Final = 4
 """Election timeouts to wait for a missing digest that could decide between two states."""
@@ -70,7 +72,7 @@ def exchange_if_due(state: State) -> None:
 
 
 def remind_outvoted(state: State) -> None:
-    """On the leader: tell outvoted followers so, before any entries that could make them ready."""
+    """On the leader: remind the outvoted followers, before entries could make them ready."""
     for name in state.comparison.outvoted_peers:
         if is_outvoted(state, name):
             state.send(name, Digests(state.term, (), outvoted=True))
@@ -102,7 +104,11 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
 
 
 def is_outvoted(state: State, name: NodeId) -> bool:
-    """On the leader: return whether a follower was outvoted, and a comparison could end that."""
+    """On the leader: return whether a follower was outvoted, and can still be compared.
+
+    A follower whose digests now have another format could never clear itself, so it is not held to
+    the finding.
+    """
     comparison, peer = state.comparison, state.peers.get(name)
     if peer is None or comparison.outvoted_peers.get(name) != peer.server_id:
         return False
@@ -159,7 +165,9 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
                 _differ(state, index, tuple(name for name in others if votes[name]), outvoted=True)
             return
     is_overdue = state.now >= taken + PATIENCE_TIMEOUTS * state.config.election_timeout
-    # The digest of an equal server may be missing; one that was outvoted already proves nothing.
+    # No state has a majority among these digests, but a missing digest could still give ours one.
+    # So wait for all voters. When they are overdue, report the difference, unless we differ only
+    # from servers that are already known to be wrong.
     is_news = not comparison.minority.issuperset(others)
     is_complete = states.keys() >= {*members.voters, *members.outgoing}
     if others and (is_complete or (is_overdue and is_news)):
@@ -167,7 +175,7 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
 
 
 def _agree(state: State, index: Index, others: tuple[NodeId, ...]) -> None:
-    """A majority has our state at this index; these other servers do not."""
+    """Record that a majority has our state at this index, and that `others` do not."""
     comparison = state.comparison
     comparison.agreed = index
     if 0 < state.catch_up_goal <= index:  # so the commands that we had missed are included
@@ -234,7 +242,8 @@ def _hand_over(state: State) -> None:
 def _compare_results(state: State, name: NodeId, theirs: Digest) -> None:
     """Warn if commands had other results on this peer, since the last index that both know.
 
-    Each server sums its results from its own start, so the gap between two sums must stay the same.
+    Each server adds up the checksums of its results, beginning at the snapshot from which it
+    started. So two sums need not be equal, but their difference must stay the same.
     """
     comparison = state.comparison
     ours, _ = comparison.own[theirs.index]

@@ -5,8 +5,9 @@ majority was still in the leader's term. Terms never fall, and a newer leader ne
 of these servers. So no newer leader existed when the read began.
 
 `ConfirmLeader` asks for just this fact. The follower compares terms, and changes nothing. Its
-answer promises nothing about the future, so it renews no lease. Heartbeats go on as usual and share
-the numbers of the rounds. So if a message is lost, the next heartbeat confirms the read.
+answer promises nothing about the future, so it renews no lease. Heartbeats go on as usual and are
+numbered in the same sequence of rounds. So if a `ConfirmLeader` or its reply is lost, the next
+heartbeat confirms the read.
 
 Such a round changes no term, role, log or commit index. If one of its events is alone in a step
 and no timer is due, there is nothing to replicate, persist or apply: the step is *short*. All other
@@ -23,7 +24,7 @@ from quorum.core.state import State
 
 
 def try_short_step(state: State, event: Event) -> bool:
-    """Handle an event of such a round. Return False, and do nothing, if it needs a full step."""
+    """Handle an event in a short step. Return False, and do nothing, if it needs a full step."""
     if type(event) is Received:
         message = event.message
         if type(message) is ConfirmLeader and is_current(state, event):
@@ -50,7 +51,7 @@ def is_current(state: State, event: Received) -> bool:
 
 
 def needs_only_a_round(state: State, read: ReadRequested) -> bool:
-    """Return whether this read needs the replies of followers, and nothing before them."""
+    """Return whether this is a linearizable read for which the leader can send a round at once."""
     return (
         not (read.lease or read.max_age)
         and state.leader == state.id

@@ -6,11 +6,11 @@ name. So each data directory has a random server ID, each cluster has a cluster 
 configuration holds both. Below, a "disk" is a data directory with its server ID, and a cluster is
 "founded" once its bootstrap is committed. There are five rules:
 
-1. **Bootstrap.** Servers with empty logs elect their first leader by name, as in the paper. It
-   opens its term with a configuration that has the cluster ID and the server IDs of those that
-   answer. It appends nothing else before that is committed. So a log that holds more than
-   configurations proves that the cluster was founded, and a server never gives such a log up for
-   that of another cluster.
+1. **Bootstrap.** Servers with empty logs elect their first leader by name, as in the paper. That
+   leader opens its term with a configuration that has the cluster ID and the server IDs of the
+   voters that have answered. It appends nothing else before this configuration is committed. So a
+   log that holds more than configurations proves that the cluster was founded, and a server never
+   gives such a log up for that of another cluster.
 2. **Counting.** In a founded cluster a vote, an acknowledgement or a sign of life counts only if it
    comes from the disk that the configuration names for this voter. The number of votes that make a
    majority stays the same.
@@ -20,9 +20,11 @@ configuration holds both. Below, a "disk" is a data directory with its server ID
    the new one does. In each step any majorities of the old and of the new configuration share a
    disk, which would not be true if one step replaced one disk by another.
 4. **No second bootstrap.** A server with an empty log that hears from a founded cluster takes no
-   part in the bootstrap of another one. It waits for the leader to send it the log. A majority of
-   the founding members, such as the first server of a cluster that has grown, would not have to
-   hear from anyone. So the driver first searches for a cluster (`quorum.net.link.FindsCluster`).
+   part in the bootstrap of another one. It waits for the leader to send it the log. That alone is
+   not enough: if a majority of the founding members have lost their disks, they could elect a
+   leader among themselves before they hear from anyone. The only founder of a cluster that has
+   grown since is such a majority. So the driver first searches for a cluster
+   (`quorum.net.link.FindsCluster`).
 5. **Logs of different bootstraps never mix,** although they have the same indexes and terms. A
    server of a founded cluster follows only leaders whose logs have its cluster ID. Any other server
    discards its log when its leader's log has another ID.
@@ -137,7 +139,7 @@ def found(state: State) -> None:
     if not state.founding:
         state.leader, state.because = state.id, "elected"
     if log.last_index >= state.term_start:
-        return  # it was appended before
+        return  # the configuration is in the log already, and waits for its commit
     known = {name: peer.server_id for name, peer in state.peers.items() if peer.server_id}
     ids = {name: known[name] for name in members.voters if name in known}
     ids[state.id] = state.identity.server_id
@@ -215,7 +217,7 @@ def update_server_ids(state: State) -> None:
     if not members.cluster_id or state.is_handing_over:
         return
     settled, ids = state.is_settled and not members.joint, dict(members.server_ids)
-    if settled or ids:  # its own disk is missing if it is being added, or after `quorum recover`
+    if settled or ids:  # our own ID is missing while we are added, or after a recovery
         ids.setdefault(state.id, state.identity.server_id)
     state.disks_changed = not ids
     for name, peer in state.peers.items():

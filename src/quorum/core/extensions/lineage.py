@@ -8,9 +8,10 @@ derived from an index, such as a session ID or a fencing token, is used twice.
     5d41402abc4b2a76                a cluster as it was bootstrapped
     5d41402abc4b2a76-65ee3c1b2a400  the same data, recovered at the index 0x65ee3c1b2a400
 
-By default that index is the time of the recovery in microseconds. It thus also exceeds the indexes
-of an earlier recovery of the same data, which that data knows nothing about, unless a cluster has
-appended a million entries a second on average.
+By default that index is the time of the recovery in microseconds. The same backup may have been
+restored before, and the backup has no record of that. A later time still gives a higher index than
+the earlier cluster has used, unless that cluster has appended a million entries a second on
+average.
 """
 
 from __future__ import annotations

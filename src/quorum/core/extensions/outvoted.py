@@ -33,7 +33,8 @@ def refuses_peer(state: State, sender: NodeId, message: Message) -> bool:
         case ReadIndex():
             state.send(sender, ReadIndexReply(state.term, message.context, None))
         case Forward(kind=Kind.COMMAND):
-            if not forwarding.note_received(state, sender, message):  # else it has its answer
+            # Answer only the first copy of a request, which may have been appended before.
+            if not forwarding.note_received(state, sender, message):
                 forwarding.reply(state, sender, message, Refuse(0, Refusal.NOT_LEADER))
         case _:
             return False
@@ -43,7 +44,9 @@ def refuses_peer(state: State, sender: NodeId, message: Message) -> bool:
 def withhold(state: State) -> None:
     """At the end of an outvoted server's step: answer no read, and send no snapshot.
 
-    These reads began before the finding. The snapshot is left to the next leader.
+    New reads are refused on arrival, so this concerns the reads that began before the server was
+    outvoted. A snapshot would copy the wrong state to a follower, which therefore has to wait for
+    the next leader.
     """
     effects, state.out = state.out, []
     for effect in effects:

@@ -11,7 +11,7 @@ from quorum.core.state import State
 
 SILENT_TIMEOUTS = 3
 """Election timeouts without an answer after which a voter counts as silent. A server without a
-leader asks all voters within two."""
+leader asks all voters at least once in two election timeouts."""
 
 
 def note_catching_up(state: State) -> None:
@@ -38,13 +38,17 @@ def _may_differ(state: State) -> bool:
 
 
 def note_pace(state: State) -> None:
-    """Begin the next round if the state machine has applied the goal of this one (thesis 4.2.1)."""
+    """Measure whether the state machine keeps up with the cluster, in rounds (thesis 4.2.1).
+
+    The goal of a round is the cluster's commit index at its start. When the machine has applied
+    that index, the next round begins.
+    """
     if state.applied >= state.pace_goal:
         state.pace_goal, state.pace_began = max(state.commit, state.leader_commit), state.now
 
 
 def keeps_up(state: State) -> bool:
-    """Return whether the present round has taken less than an election timeout."""
+    """Return whether the present round of `note_pace` began less than an election timeout ago."""
     return state.now - state.pace_began < state.config.election_timeout
 
 

@@ -36,12 +36,13 @@ def adopt(state: State, mark: SnapshotMark) -> None:
 
 
 def on_state_needed(state: State, name: NodeId, peer: Progress) -> None:
-    """On the leader: send a snapshot with all that was committed when the follower first asked."""
+    """On the leader: send a snapshot of all entries committed before the follower first asked."""
     peer.state_needed_at = peer.state_needed_at or max(state.commit, state.term_start)
     if state.log.mark.index < peer.state_needed_at:
         if state.applying >= peer.state_needed_at and not state.snapshotting:
             state.snapshot_requested = True
-    elif name in state.sending:  # replies that were sent before its arrival must not repeat it
+    elif name in state.sending:
+        # The follower asks until the snapshot has arrived, which is no reason to send another.
         peer.next_repair = state.now + state.config.election_timeout
     elif state.now >= peer.next_repair:
         peer.next_repair = state.now + state.config.election_timeout

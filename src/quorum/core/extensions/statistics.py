@@ -68,7 +68,7 @@ class Statistics:
     compared: Index = 0
     """The newest index at which a majority is known to have had this server's state."""
     difference: Difference | None = None
-    """How this server's state differs from that of others; None if it is not known to."""
+    """How this server's state differs from that of others; None if no difference is known."""
     outvoted: tuple[NodeId, ...] = ()
     """The other voters whose states were last seen to differ from that of the majority."""
     awaits_comparison: bool = False

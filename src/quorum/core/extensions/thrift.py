@@ -28,7 +28,8 @@ DELAYS_MAX = 4
 """The longest deferral, as a multiple of `Config.commit_delay`."""
 
 PROMPT = 0.1
-"""After a round that took at most this part of `Config.commit_delay`, choosing again cannot pay."""
+"""A round is prompt if it takes at most this fraction of `Config.commit_delay`. The chosen
+followers are then fast enough, so the leader does not look for faster ones."""
 
 
 class Leader(Protocol):
@@ -57,7 +58,8 @@ class Thrift:
     """Further rounds do not postpone `State.commit_notice` beyond this time."""
     round_began: float = 0.0
     quick_rounds: int = 0
-    """Rounds that began within `Config.commit_delay` of the one before; a slow one halves it."""
+    """Counts the rounds that began within `Config.commit_delay` of the round before. Any other
+    round halves the count."""
 
     def begin_round(self, state: Leader, *, to_all: bool) -> None:
         """Set `deferred` for a new round."""
@@ -100,8 +102,9 @@ class Thrift:
 def _not_needed(state: Leader) -> tuple[NodeId, ...]:
     """Return all followers but the most advanced ones that form a majority with the leader.
 
-    A follower that is catching up is not deferred: it would receive only one window per batch.
-    Neither is a follower whose callers have sent a request lately, or still wait for a commit.
+    A follower that is catching up is not deferred: each batch would bring it only as many entries
+    as may be in flight, so it might never catch up. Neither is a follower whose callers have sent a
+    request lately, or still wait for a commit.
     """
     members, peers = state.log.members, state.peers
     if members.joint or state.id not in members.voters:

@@ -19,7 +19,8 @@ first, on the very state that it will meet:
 3. The proposer asks for the version entry. The leader appends it only if the pause was unbroken.
 
 So a failed migration leaves nothing in the log, and the next release may correct it. A rehearsal
-holds only for the code that it has run, so all members must have reported the leader's release.
+proves something only about the code that ran in it, so all members must have reported the leader's
+release.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ PAUSE_TIMEOUTS: Final = 4
 
 def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
     """Append a version entry, or refuse the request. The request is idempotent."""
-    rehearsed = event.rehearsed if event.version > state.log.version else None  # else a repetition
+    # A repeated request, whose version is in the log already, needs no rehearsal.
+    rehearsed = event.rehearsed if event.version > state.log.version else None
     if state.leader != state.id:
         payload = b"%d" % event.version
         forwarding.forward_change(state, event.tag, Kind.VERSION, payload, event.rehearsed)
