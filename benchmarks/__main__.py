@@ -33,6 +33,7 @@ EXPERIMENTS = {
     "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
     "stop": "SIGTERM of a leader: the hand-over, and the saving of a small and a large state",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
+    "custom_registry": "the CPU time of a server for routers that watch, and for kept rows",
 }
 """These measure one part, to decide a question of design. They are in `experiments/`."""
 
