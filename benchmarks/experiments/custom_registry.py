@@ -21,6 +21,7 @@ import catalog
 HAS_KEEP = hasattr(catalog.Registry, "keep")
 WATCHED_ROWS, ROUTERS, CHANGES = 500, 50, 3
 CLIENTS, ROWS_PER_CLIENT = 100, 100
+IDLE_SECONDS = 5.0
 
 
 @frozen
@@ -157,13 +158,22 @@ def main(arguments: list[str]) -> None:
     with subprocess.Popen(line, stdin=pipe, stdout=pipe, text=True, bufsize=1) as server:
         assert server.stdout is not None
         receive = server.stdout.readline
+        address = receive().strip()
 
         def cpu() -> float:
             print(file=server.stdin, flush=True)
             return float(receive())
 
+        idle_from, idle_since = cpu(), time.monotonic()
+        time.sleep(IDLE_SECONDS)
+        idle_rate = (cpu() - idle_from) / (time.monotonic() - idle_since)
+        print(f"The idle server needs {1000 * idle_rate:.1f} ms each second, which is subtracted.")
+
+        def cpu_for_work() -> float:
+            return cpu() - idle_rate * time.monotonic()
+
         measure = watch if options.part == "watch" else keep
-        print("CPU time of the server:", trio.run(measure, receive().strip(), cpu, options))
+        print("CPU time of the server:", trio.run(measure, address, cpu_for_work, options))
 
 
 if __name__ == "__main__":
