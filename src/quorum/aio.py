@@ -113,7 +113,7 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Replica.do`."""
-        return await self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
+        return await self.callers.submit(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     async def do_or_undo(
         self,
@@ -128,8 +128,7 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
     ) -> T:
         """See `quorum.Replica.read`."""
         if not self.inner._in_thread:  # noqa: SLF001 - its facade
-            make = partial(self.inner._read, question, args, kwargs)  # noqa: SLF001 - its facade
-            return await self.callers.submit(make, writes=False)
+            return await self.callers.submit(self.inner._read(question, args, kwargs))  # noqa: SLF001 - its facade
         return await self.callers.run(
             lambda: self.inner.read(question, *args, **kwargs), writes=False
         )
@@ -174,7 +173,8 @@ class Client(ClientFacade[AsyncioCallers]):
         self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Client.do`."""
-        return await self._run(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
+        client, driver = self._local(_new_driver)
+        return await self._run(driver, client._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     async def do_or_undo(
         self,
@@ -188,20 +188,23 @@ class Client(ClientFacade[AsyncioCallers]):
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Client.read`."""
-        return await self._run(self.inner._read(query, args, kwargs))  # noqa: SLF001 - its facade
+        client, driver = self._local(_new_driver)
+        return await self._run(driver, client._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncIterator[T]:
         """See `quorum.Client.watch`."""
-        return AsyncWatch(self.inner._watch(query, args, kwargs), self._run)  # noqa: SLF001 - its facade
+        return AsyncWatch(self.inner._watch(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
 
-    def _run(self, call: RemoteCall[T]) -> Awaitable[T]:
-        driver = self._direct_driver(_new_driver)
+    def _poll(self, call: RemoteCall[T]) -> Awaitable[T]:
+        return self._run(self._local(_new_driver)[1], call)
+
+    def _run(self, driver: AsyncioDriver | None, call: RemoteCall[T]) -> Awaitable[T]:
         if driver is not None and driver.loop is asyncio.get_running_loop():
             return driver.run(call)
         return self._run_in_trio(call)

@@ -119,7 +119,7 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
 
     def do(self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Replica.do`."""
-        return self.callers.submit(partial(self.inner._write, command, args, kwargs))  # noqa: SLF001 - its facade
+        return self.callers.submit(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
         self,
@@ -134,8 +134,7 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
     ) -> T:
         """See `quorum.Replica.read`."""
         if not self.inner._in_thread:  # noqa: SLF001 - its facade
-            make = partial(self.inner._read, question, args, kwargs)  # noqa: SLF001 - its facade
-            return self.callers.submit(make, writes=False)
+            return self.callers.submit(self.inner._read(question, args, kwargs))  # noqa: SLF001 - its facade
         return self.callers.run(lambda: self.inner.read(question, *args, **kwargs), writes=False)
 
     def peek(
@@ -174,7 +173,8 @@ class Client(ClientFacade[ThreadCallers]):
 
     def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.do`."""
-        return self._run(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
+        client, driver = self._local(_new_driver)
+        return self._run(driver, client._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
         self,
@@ -186,21 +186,27 @@ class Client(ClientFacade[ThreadCallers]):
 
     def read(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.read`."""
-        return self._run(self.inner._read(query, args, kwargs))  # noqa: SLF001 - its facade
+        client, driver = self._local(_new_driver)
+        return self._run(driver, client._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> Iterator[T]:
         """See `quorum.Client.watch`."""
         watch = self.inner._watch(query, args, kwargs)  # noqa: SLF001 - its facade
-        return map(self._run, iter(watch.next_call, None))  # unlike a generator, it survives errors
+        return map(
+            self._poll, iter(watch.next_call, None)
+        )  # unlike a generator, it survives errors
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
 
-    def _run(self, call: RemoteCall[T]) -> T:
-        driver, callers = self._direct_driver(_new_driver), self.callers
+    def _poll(self, call: RemoteCall[T]) -> T:
+        return self._run(self._local(_new_driver)[1], call)
+
+    def _run(self, driver: ThreadDriver | None, call: RemoteCall[T]) -> T:
+        callers = self._current[0]
         callers.check_thread()
         if driver is not None and not driver.is_in_this_thread:
             return driver.run(call)

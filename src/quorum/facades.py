@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from threading import Lock
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId, Term
@@ -75,19 +75,19 @@ class ClientFacade(Facade[C, Client]):
     def __init__(self, callers: C, inner: Client) -> None:
         self._opened = self._current = callers, inner
 
-    def _direct_driver(self, make: Callable[[OpenClient], D]) -> D | None:
-        """Return the direct driver of this process, which all parts share.
+    def _local(self, make: Callable[[OpenClient], D]) -> tuple[Client, D | None]:
+        """Return the client of this process, and the direct driver that all its parts share.
 
-        There is none for a transport of the user, which is code for trio.
+        There is no such driver for a transport of the user, which is code for trio.
         """
         callers, client = self._in_this_process()
         shared = client._shared  # noqa: SLF001 - its facade
         if shared.direct_driver is None and shared.open_stream is None:
             with _RECONNECTIONS.get().lock:
                 shared.direct_driver = shared.direct_driver or make(shared)
-        if callers.portal.ended:  # after the line above, or `connect` might miss the new driver
-            raise closed(in_doubt=False)
-        return cast("D | None", shared.direct_driver)
+            if callers.portal.ended:  # `connect` has ended before it could close this driver
+                shared.direct_driver.close()
+        return client, shared.direct_driver  # type: ignore[return-value]  # `make` has made it
 
     @property
     def callers(self) -> C:  # type: ignore[override]  # nobody sets it
@@ -100,8 +100,10 @@ class ClientFacade(Facade[C, Client]):
         return self._in_this_process()[1]
 
     def _in_this_process(self) -> tuple[C, Client]:
-        callers, client = self._opened
-        if self._current[0].portal.is_inherited and callers.opening in OPEN:
+        if self._current[0].portal.is_inherited:
+            callers, client = self._opened
+            if callers.opening not in OPEN:
+                raise closed(in_doubt=False)
             new = _RECONNECTIONS.get().connect(callers.opening, client)
             self._current = (
                 type(callers)(new.callers.portal, make_error, [callers.opening]),

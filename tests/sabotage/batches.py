@@ -33,7 +33,7 @@ def api_results_mixed_up(patch):
     settle = CallBatch.settle
 
     def sabotaged(batch, answers):
-        settle(batch, [(len(batch.calls) - 1 - position, it) for position, it in answers])
+        settle(batch, reversed(answers))
 
     patch.setattr(CallBatch, "settle", sabotaged)
 

@@ -16,7 +16,7 @@ import trio
 from outcome import Error
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
-from quorum.errors import CommandFailed, Indeterminate
+from quorum.errors import CommandFailed
 from quorum.machine.state_machine import Failed, WithoutResult, error_of
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
 from quorum.objects.commands import CommandMethod
@@ -39,10 +39,18 @@ MOMENTS_MAX: Final = 1
 
 
 class QueuedCall(Generic[R]):
-    """One call. A task of trio awaits its `result`, and other callers `start` it with a reply."""
+    """One call. Any thread may make it, but only the trio thread uses it after that.
 
-    batch: CallBatch
+    A task of trio awaits its `result`. For other callers the bridge calls `start`.
+    """
+
+    batch: CallBatch | None = None
+    is_over = False
+    """True if it has an outcome, or was cancelled."""
     _outcome: Any
+    _task: Task | None = None
+    _reply: Reply[R] | None = None
+    _seconds = 0.0
 
     def __init__(
         self,
@@ -53,11 +61,7 @@ class QueuedCall(Generic[R]):
     ) -> None:
         """`finish` makes the result from the answer. A `request` that is not bytes stays alone."""
         self._batches, self._finish, self.request, self.command = batches, finish, request, command
-        self.is_over = False
-        """True if it has an outcome, or was cancelled."""
-        self._task: Task | None = None
-        self._reply: Reply[R] | None = None
-        self._seconds = 0.0
+        self.writes = batches.writes
 
     async def result(self) -> R:
         """Make the call, and return its result. A lone caller performs its batch itself."""
@@ -79,35 +83,50 @@ class QueuedCall(Generic[R]):
 
     def start(self, reply: Reply[R]) -> None:
         """Make the call. Unless it is cancelled, `reply` gets its result or its error."""
-        self._reply = reply
-        self._batches.add(self)
+        if not self.is_over:
+            self._reply = reply
+            self._batches.add(self)
 
     def cancel(self) -> None:
         """Leave the call out of all further attempts. The last one of a batch ends its task."""
-        if not self.is_over:
-            self.is_over, self._seconds = True, self.batch.waited
-            self.batch.has_cancelled_call = True
-            self.batch.drop_if_given_up()
+        batch, self.batch, self.is_over = self.batch, None, True
+        if batch is not None:
+            self._seconds, batch.has_cancelled_call = batch.waited, True
+            batch.drop_if_given_up()
             if self._reply is not None:
                 self._batches.meter.record(self._seconds, CANCELLED)
 
-    def end(self, outcome: Any, seconds: float) -> None:
-        """Give the caller the `Result` with its answer, or an `Error`, if it still waits."""
+    def succeed(self, answer: bytes, seconds: float) -> None:
+        """Give the caller its result, if it still waits."""
+        if self._reply is None or self.is_over:
+            self._end(Result(answer), seconds)
+            return
+        try:
+            result = Context().run(self._finish, answer)
+        except BaseException as error:  # noqa: BLE001 - raised where the caller waits
+            self.fail(error, seconds)
+            return
+        self.is_over, self.batch = True, None
+        self._batches.meter.record(seconds)
+        self._reply(Result(result))  # type: ignore[arg-type]  # it is a cheaper `outcome.Value`
+
+    def fail(self, error: BaseException, seconds: float) -> None:
+        """Give the caller an error, if it still waits."""
+        if self._reply is not None and not self.is_over:
+            self._batches.meter.record(seconds, error)
+        self._end(Error(error), seconds)
+
+    def _end(self, outcome: Any, seconds: float) -> None:
         if self.is_over:
             return
         self.is_over, self._seconds = True, seconds
-        del self.batch  # a cycle would keep all its calls until the garbage collector runs
+        self.batch = None  # a cycle would keep all its calls until the garbage collector runs
         if self._task is not None:
             reschedule(self._task, outcome)
-        elif self._reply is None:
-            self._outcome = outcome
-        else:
-            try:
-                outcome.value = Context().run(self._finish, outcome.unwrap())
-            except BaseException as error:  # noqa: BLE001 - raised where the caller waits
-                outcome = Error(error)
-            self._batches.meter.record(seconds, outcome.error if type(outcome) is Error else None)
+        elif self._reply is not None:
             self._reply(outcome)
+        else:
+            self._outcome = outcome
 
     async def _perform_alone(self) -> None:
         batch = CallBatch(self._batches, self)
@@ -146,18 +165,14 @@ class CallBatch:
         """Return the requests for the next attempt, with a gap for each call that is over."""
         return [GAP if call.is_over else call.request for call in self.calls]
 
-    def settle(self, answers: Iterable[tuple[int, Any]]) -> None:
-        """End the calls at these positions. None says that one was left out, and must be alone."""
+    def settle(self, answers: Iterable[Any]) -> None:
+        """End each call with its answer. That of a gap is None."""
         seconds = self.waited
-        for position, answer in answers:
-            call = self.calls[position]
+        for call, answer in zip(self.calls, answers, strict=True):
             if type(answer) is bytes:
-                call.end(Result(answer), seconds)
+                call.succeed(answer, seconds)
             elif answer is not None:
-                call.end(Error(_as_raised(answer)), seconds)
-            elif not call.is_over and len(self.calls) > 1:
-                self.calls[position] = _MOVED
-                self._batches.repeat_alone(call, self.began)
+                call.fail(_as_raised(answer), seconds)
 
     def drop_if_given_up(self) -> None:
         """End the task if it only works for calls that were cancelled."""
@@ -170,17 +185,12 @@ class CallBatch:
             if not call.is_over:
                 own = copy(error) if len(self.calls) > 1 else error
                 own.__cause__ = error.__cause__
-                call.end(Error(_as_raised(own)), self.waited)
+                call.fail(_as_raised(own), self.waited)
 
 
 def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
     error = answer if isinstance(answer, Exception) else error_of(answer)
     return as_own_type(error) if isinstance(error, CommandFailed) else error
-
-
-_MOVED: Final[QueuedCall[Any]] = QueuedCall.__new__(QueuedCall)
-"""Takes the place of a call that has moved to another batch."""
-_MOVED.is_over = True
 
 
 class Batches:
@@ -208,7 +218,7 @@ class Batches:
     ) -> None:
         self._nursery, self._perform, self._closed = nursery, perform, closed
         self.meter = meter
-        self._writes, self._bytes_max = writes, bytes_max
+        self.writes, self._bytes_max = writes, bytes_max
         self._open: CallBatch | None = None
         """The batch that takes further calls."""
         self._room = 0.0
@@ -245,13 +255,6 @@ class Batches:
         if room > 0:
             self._open, self._room, self._moments = batch, room, int(moments)
 
-    def repeat_alone(self, call: QueuedCall[Any], began: float) -> None:
-        """Send a call again, within its timeout."""
-        if self._nursery.cancel_scope.cancel_called:
-            call.end(Error(self._closed(False)), call.batch.waited)
-        else:
-            self._start(CallBatch(self, call)).began = began
-
     async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""
         self._was_alone = len(batch.calls) == 1
@@ -260,9 +263,6 @@ class Batches:
             await self._perform(batch)
         except Exception as error:  # noqa: BLE001 - raised where the callers wait
             batch.fail(error)
-        else:
-            if not all(call.is_over for call in batch.calls):
-                batch.fail(Indeterminate("the reply is incomplete"))
         finally:
             self._running -= 1
 
@@ -282,5 +282,5 @@ class Batches:
             with trio.CancelScope() as batch.scope:
                 await self.perform(batch)
         except BaseException:
-            batch.fail(self._closed(self._writes))
+            batch.fail(self._closed(self.writes))
             raise

@@ -39,6 +39,8 @@ _DECODERS: Final = NoTags(
     }
 )
 
+_RESULTS_TAG: Final = cbor2.dumps(cbor2.CBORTag(_RESULTS, 0))[:-1]
+
 _SCALARS: Final = frozenset({type(None), bool, int, float, bytes})
 
 
@@ -49,6 +51,14 @@ def encode(value: object, *, bytes_max: int) -> bytes:
     """
     if type(value) in _SCALARS:
         data = cbor2.dumps(value)
+    elif (
+        type(value) is Results
+        and set(map(type, value)) == {bytes}
+        and sum(map(len, value)) <= bytes_max
+    ):
+        data = _RESULTS_TAG + cbor2.dumps(
+            list(value)
+        )  # the usual batch needs no check of its parts
     else:
         _room_after(value, bytes_max, DEPTH_MAX, bytes_max)
         try:

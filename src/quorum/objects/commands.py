@@ -152,6 +152,11 @@ class CommandMethod:
         return {kind} if isinstance(kind, TypeVar) else set(getattr(kind, "__parameters__", ()))
 
     @cached_property
+    def _lacks_types(self) -> bool:
+        """True if the result has type variables whose values are not known here."""
+        return bool(self._result_variables - self._held.keys())
+
+    @cached_property
     def arguments_schema(self) -> Schema:
         """The schema of the arguments, as a record."""
         return Schema.of_arguments(self._signature, self._hints)
@@ -183,14 +188,16 @@ class CommandMethod:
 
         A fourth value says that the client lacks type arguments; see `check_untyped_client`.
         """
-        with from_other_release():  # the client may write back what it has read
-            plain = self.plain_arguments(args, kwargs)
+        plain = self._bind(args, kwargs)
+        if not self._are_plain(plain):
+            with from_other_release():  # the client may write back what it has read
+                plain = self._pack(plain)
         call = [self.name_at(path), plain, self.arguments_schema.encoded]
-        return cbor2.dumps([*call, True] if self._result_variables - self._held.keys() else call)
+        return cbor2.dumps([*call, True] if self._lacks_types else call)
 
     def name_at(self, path: Path) -> str:
         """Return the name in the log, if this is a command of the part at this path."""
-        return ".".join((*path, self.name))
+        return ".".join((*path, self.name)) if path else self.name
 
     def plain_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Check and convert the arguments of a call."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import trio
@@ -20,7 +19,8 @@ class Answers:
         self, number: int, send: Callable[[bytes], Awaitable[None]], meter: CallMeter
     ) -> None:
         self._number, self._send, self._meter = number, send, meter
-        self._began = trio.current_time()
+        self.clock = trio.lowlevel.current_clock().current_time
+        self._began = self.clock()
         self.rest: list[tuple[int, Any]] = []
         """The answers that are not sent yet, with their positions."""
         self._size = 0
@@ -42,17 +42,12 @@ class Answers:
             self._size += size
         if answer is not None:
             failure = None if isinstance(answer, bytes) else answer
-            self._meter.record(trio.current_time() - self._began, failure)
+            self._meter.record(self.clock() - self._began, failure)
 
-    @contextmanager
-    def counting_failure(self, calls: list[bytes]) -> Iterator[None]:
+    def count_failure(self, calls: list[bytes], error: Exception) -> None:
         """Count an error of the whole batch for each of its calls."""
-        try:
-            yield
-        except Exception as error:
-            for _ in filter(None, calls):
-                self._meter.record(trio.current_time() - self._began, error)
-            raise
+        for _ in filter(None, calls):
+            self._meter.record(self.clock() - self._began, error)
 
     async def flush(self) -> None:
         """Send the answers so far."""

@@ -9,8 +9,8 @@ A batch of calls is answered by a list of `[position, answer]`. Some of these ma
 reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
 number, or None if the call was left out and must be repeated alone.
 
-A client that has given up a read, a watch or an upgrade sends `[0, "cancel", number]`, and ignores
-both replies. An upgrade goes on.
+A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
+replies. A client of release 0.3 does the same for a read or an upgrade, which go on.
 
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
 With it, both ends offer their versions (`quorumkit.versions`). Later releases may add values:
@@ -85,13 +85,12 @@ def unpack(body: bytes) -> list[Any]:
         fields = cbor2.loads(body, **STRICT)
     except cbor2.CBORDecodeError as error:
         raise errors.ProtocolError(f"a malformed message: {error}") from None
-    match fields:
-        case [int(number), *rest] if 0 <= number < 1 << 64:
-            return [number, *rest]
-        case _:
-            raise errors.ProtocolError(
-                "a message has no valid number; if its sender runs quorumkit 0.2, upgrade that"
-            )
+    # On the path of each call, types are compared by hand. A `match` takes ten times as long.
+    if type(fields) is list and fields and type(fields[0]) is int and 0 <= fields[0] < 1 << 64:
+        return fields
+    raise errors.ProtocolError(
+        "a message has no valid number; if its sender runs quorumkit 0.2, upgrade that"
+    )
 
 
 def pack_error(number: int, error: Exception) -> bytes:
@@ -122,10 +121,10 @@ def result_of(reply: list[Any]) -> Any:
 def answers_of(answers: object, count: int) -> Iterator[tuple[int, bytes | Exception | None]]:
     """Decode the answers to a batch of so many calls. Leave out what belongs to no call."""
     for pair in answers if type(answers) is list else ():
-        match pair:
-            case [int(position), answer] if 0 <= position < count:
-                is_error = answer is not None and type(answer) is not bytes
-                yield position, _error_of(answer) if is_error else answer
+        if type(pair) is list and len(pair) == 2 and type(pair[0]) is int and 0 <= pair[0] < count:
+            position, answer = pair
+            is_error = answer is not None and type(answer) is not bytes
+            yield position, _error_of(answer) if is_error else answer
 
 
 def _error_of(fields: object) -> Exception:

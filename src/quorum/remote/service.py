@@ -99,8 +99,8 @@ class Service:
         self._clients = self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
-        self._reads: dict[tuple[Connection, int], trio.CancelScope] = {}
-        """The reads and watches under way, by their client and the number of its request."""
+        self._watches: dict[tuple[Connection, int], trio.CancelScope] = {}
+        """The watches under way, by their client and the number of its request."""
         self._slow_answers: dict[bytes, bytes] = {}
         """The answers to the last slow reads, by the ID of the read."""
 
@@ -111,12 +111,30 @@ class Service:
             async with background_tasks() as nursery:
                 if names is not None:
                     await self._check_member(connection, names)
-                while bodies := await connection.receive():
-                    for body in bodies:
-                        nursery.start_soon(self._answer, connection, body)
+                nursery.start_soon(self._receive, connection, nursery, trio.lowlevel.ParkingLot())
+                await trio.sleep_forever()
         finally:
             self._clients -= 1
             self._end_backup(connection)
+
+    async def _receive(
+        self, connection: Connection, nursery: trio.Nursery, spare: trio.lowlevel.ParkingLot
+    ) -> None:
+        """Receive a request, let a spare task receive the next one, and answer this one.
+
+        So a request begins at once, and a client that makes one call at a time needs no new tasks.
+        """
+        while bodies := await connection.receive():
+            for body in bodies[1:]:
+                nursery.start_soon(self._answer, connection, body)
+            if not spare.unpark():
+                nursery.start_soon(self._receive, connection, nursery, spare)
+            await self._answer(connection, bodies[0])
+            bodies.clear()  # they may be large, and this task may wait for long
+            if spare:
+                return
+            await spare.park()
+        nursery.cancel_scope.cancel()
 
     async def _check_member(self, connection: Connection, names: tuple[str, ...]) -> None:
         if {self._server.id, *self._server.statistics().members.everyone}.isdisjoint(names):
@@ -160,6 +178,16 @@ class Service:
     async def _perform(self, request: list[Any], connection: Connection, number: int) -> Any:
         self._check_memory()
         server = self._server
+        if _is_batch(request):
+            kind, header, calls = request
+            meter = call_meters(server)["read" if kind == "read" else "do"]
+            answers = Answers(number, partial(self._send, connection), meter)
+            try:
+                await (self._read if kind == "read" else self._write)(header, calls, answers)
+            except Exception as error:
+                answers.count_failure(calls, error)
+                raise
+            return answers.rest
         match request:
             case ["hello", int(oldest), int(newest), *_]:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
@@ -169,15 +197,8 @@ class Service:
                 return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
             case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
                 return await server.propose(envelope)
-            case ["propose" | "read" as kind, bytes(header), list(calls)] if _is_batch(calls):
-                meter = call_meters(server)["read" if kind == "read" else "do"]
-                answers = Answers(number, partial(self._send, connection), meter)
-                stoppable = self._stoppable(connection, number) if kind == "read" else nullcontext()
-                with stoppable, answers.counting_failure(calls):
-                    await (self._read if kind == "read" else self._write)(header, calls, answers)
-                return answers.rest
-            case ["cancel", int(read)]:
-                return await self._cancel(connection, read)
+            case ["cancel", int(watch)]:
+                return await self._cancel(connection, watch)
             case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
                 seconds = protocol.POLL_SECONDS if wait else 0.0
                 with self._stoppable(connection, number):
@@ -201,14 +222,14 @@ class Service:
     @contextmanager
     def _stoppable(self, connection: Connection, number: int) -> Iterator[None]:
         try:
-            with trio.CancelScope() as self._reads[connection, number]:
+            with trio.CancelScope() as self._watches[connection, number]:
                 yield
         finally:
-            self._reads.pop((connection, number), None)
+            self._watches.pop((connection, number), None)
 
     async def _cancel(self, connection: Connection, number: int) -> None:
-        await trio.lowlevel.checkpoint()  # lets a read begin that has arrived at the same time
-        if scope := self._reads.get((connection, number)):
+        await trio.lowlevel.checkpoint()  # lets a watch begin that has arrived at the same time
+        if scope := self._watches.get((connection, number)):
             scope.cancel()
 
     def _members(self) -> bytes:
@@ -239,7 +260,7 @@ class Service:
             raise ProtocolError("it sent calls without the header of a command")
         result = await self._server.propose(header + await self._validated(calls))
         for position, each in enumerate(result if type(result) is Results else [result]):
-            is_error = isinstance(each, Failed | WithoutResult)
+            is_error = isinstance(each, (Failed, WithoutResult))
             await answers.add(position, error_of(each) if is_error else each)
 
     async def _validated(self, calls: list[bytes]) -> bytes:
@@ -270,7 +291,10 @@ class Service:
         path, command = self._machine.find_by_name(name)
         if is_untyped:
             command.check_untyped_client()
-        return path, command, (), _convert(name, partial(command.client_arguments, plain, schema))
+        try:
+            return path, command, (), command.client_arguments(plain, schema)
+        except Exception as error:
+            raise TypeError(_unreadable(name, error)) from error
 
     async def _read(self, read_id: bytes, calls: list[bytes], answers: Answers) -> None:
         """Answer a batch of queries after one barrier. In other threads they run side by side."""
@@ -304,12 +328,12 @@ class Service:
             except* ProtocolError as errors:
                 raise errors.exceptions[0] from None
             return
-        began = trio.current_time()
+        began = answers.clock()
         for each in asked:
-            if trio.current_time() - began > HOLD_SECONDS:
+            if answers.clock() - began > HOLD_SECONDS:
                 await answers.flush()
                 await trio.lowlevel.checkpoint()
-                began = trio.current_time()
+                began = answers.clock()
             await answer(*each)
 
     async def _look(self, ask: Callable[[Any], bytes], read_id: bytes) -> bytes:
@@ -361,7 +385,10 @@ class Service:
         path, query = find_query(self._machine, name)
         if is_untyped:
             query.check_untyped_client()
-        arguments = _convert(name, partial(query.client_arguments, plain, schema), MachineTooOld)
+        try:
+            arguments = query.client_arguments(plain, schema)
+        except Exception as error:
+            raise MachineTooOld(_unreadable(name, error)) from error
 
         def ask(state: Any) -> bytes:
             try:
@@ -422,28 +449,34 @@ class Service:
         return await server.replace_member(old, new, address)
 
 
-def _is_batch(calls: list[Any]) -> bool:
-    return len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
+def _is_batch(request: list[Any]) -> bool:
+    """Return whether a request is `["propose" or "read", a header, the calls]`."""
+    if tuple(map(type, request)) != (str, bytes, list):  # a `match` takes ten times as long
+        return False
+    kind, _, calls = request
+    is_valid = len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
+    return is_valid and kind in ("propose", "read")
 
 
 def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None, bool]:
     """Return a call's name, arguments and their schema, and whether the client lacks types."""
-    match _convert("the call", partial(cbor2.loads, data)):
+    try:
+        call = cbor2.loads(data)
+    except Exception as error:
+        raise TypeError(_unreadable("the call", error)) from error
+    if type(call) is list and tuple(map(type, call)) == (str, dict, bytes):  # as in `_is_batch`
+        return call[0], call[1], call[2], False
+    match call:
         case [str(name), dict(arguments)]:
             return name, arguments, None, False
-        case [str(name), dict(arguments), bytes(schema)]:
-            return name, arguments, schema, False
         case [str(name), dict(arguments), bytes(schema), True]:
             return name, arguments, schema, True
         case _:
             raise TypeError("a call consists of a name and arguments")
 
 
-def _convert(name: str, convert: Callable[[], Any], refusal: type[Exception] = TypeError) -> Any:
-    try:
-        return convert()
-    except Exception as error:
-        raise refusal(
-            f"the server cannot read the arguments of {name}, {error!r:.200}: use the same class "
-            f"as the servers, and new values only after the upgrade"
-        ) from error
+def _unreadable(name: str, error: Exception) -> str:
+    return (
+        f"the server cannot read the arguments of {name}, {error!r:.200}: use the same class as "
+        f"the servers, and new values only after the upgrade"
+    )

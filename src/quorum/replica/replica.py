@@ -78,6 +78,7 @@ class Replica(Generic[S]):
         self._session = session
         self._path = path
         self._patient = patient
+        self._in_thread = session.machine.in_thread
 
     if not TYPE_CHECKING:  # type checkers say so themselves
 
@@ -236,10 +237,6 @@ class Replica(Generic[S]):
         return Claim(self._session.claims, partial(act, patient), partial(undo, patient))
 
     @property
-    def _in_thread(self) -> bool:
-        return self._session.machine.in_thread
-
-    @property
     def _look_waits(self) -> bool:
         return self._in_thread or not has_state(self.server)
 
@@ -249,7 +246,7 @@ class Replica(Generic[S]):
 
 
 def _answer(path: Path, question: Callable[..., R], args: Any, kwargs: Any, state: Any) -> R:
-    result = question(part_of(state, path), *args, **kwargs)
+    result = question(part_of(state, path) if path else state, *args, **kwargs)
     return result if type(result) in SCALARS else deepcopy(result)
 
 
@@ -318,11 +315,11 @@ class LocalClient:
         if type(first.request) is not bytes:
             first.request = await encode_call(self.server, self.machine, catch_up, *first.request)
         answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
-        batch.settle(enumerate(answer if len(batch.calls) > 1 else [answer]))
+        batch.settle(answer if len(batch.calls) > 1 else [answer])
 
     async def _read(self, batch: CallBatch) -> None:
         await self.read_barrier()
-        batch.settle(enumerate([b""] * len(batch.calls)))
+        batch.settle([b""] * len(batch.calls))
 
     async def read_barrier(self, *, patient: bool = False) -> None:
         """Wait until the local state machine has applied all commands that have completed."""

@@ -70,6 +70,13 @@ class Callers(ABC, Generic[W]):
             self._delivery_pending = True
             self.portal.call_soon(self._deliver)
 
+    def _end_call(self, reply: Reply[T], writes: bool, result: Maybe[Any]) -> None:  # noqa: FBT001 - for `partial`
+        """Reply to a `Startable`. It ends with the portal as if it were one of its tasks."""
+        if type(result) is Error and self.portal.ended:
+            self.portal.refuse(interrupted(writes=writes), reply)
+        else:
+            reply(result)
+
     def _take_results(self) -> Iterator[tuple[W, Maybe[Any]]]:
         self._delivery_pending = False
         for _ in range(len(self._results)):
@@ -121,44 +128,15 @@ def _for_caller(error: BaseException) -> Error:
 
 
 class Startable(Cancellable, Protocol[T_co]):
-    """A call that needs no task of its own, which would cost more than the rest of it."""
+    """A call that needs no task of its own, which would cost more than the rest of it.
+
+    Its caller makes it, and the trio thread starts it. It may be cancelled before that.
+    """
+
+    writes: bool
 
     def start(self, reply: Reply[T_co]) -> None:
         """Raise an error, or call `reply` later unless the call is cancelled."""
-
-
-class Submission(Generic[T]):
-    """Makes and starts a call in the trio thread. It ends as if it were a task of the portal."""
-
-    _call: Startable[T] | None = None
-    _reply: Reply[T] | None = None
-    _is_cancelled = False
-
-    def __init__(self, portal: Portal, make: Callable[[], Startable[T]], *, writes: bool) -> None:
-        self._portal, self._make, self._writes = portal, make, writes
-
-    def start(self, reply: Reply[T]) -> None:
-        """See `Start`."""
-        if self._is_cancelled:
-            raise interrupted(writes=False)
-        call = self._make()
-        call.start(self._end)
-        self._call, self._reply = call, reply
-
-    def cancel(self) -> None:
-        """Cancel the call, also if it is started only later."""
-        self._is_cancelled = True
-        if self._call is not None:
-            self._call.cancel()
-            self._end(Error(interrupted(writes=self._writes)))
-
-    def _end(self, result: Maybe[T]) -> None:
-        assert self._reply is not None
-        self._call = None
-        if type(result) is Error and self._portal.ended:
-            self._portal.refuse(interrupted(writes=self._writes), self._reply)
-        else:
-            self._reply(result)
 
 
 def immediate(function: Callable[[], T]) -> Start[T]:

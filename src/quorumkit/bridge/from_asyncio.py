@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import ContextVar
+from copy import copy
 from functools import partial, update_wrapper
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import trio
-from outcome import Maybe
+from outcome import Error, Maybe
 
 from quorumkit.bridge.callers import (
     Callers,
@@ -20,7 +22,6 @@ from quorumkit.bridge.callers import (
     MakeError,
     NextItem,
     Startable,
-    Submission,
     mark_use,
 )
 from quorumkit.bridge.opening import OPEN
@@ -46,6 +47,9 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     ) -> None:
         super().__init__(portal, make_error, managers)
         self._loop = asyncio.get_running_loop()
+        self._submitted: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
+        self._is_posted = False
+        """True from the first of the `_submitted` calls until the trio thread takes them."""
 
     async def wait(self, start: Start[T]) -> T:
         """Start a call, and return or raise its result."""
@@ -60,14 +64,42 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             self.portal.cancel(scope)
             raise
 
-    async def submit(self, make: Callable[[], Startable[T]], *, writes: bool = True) -> T:
-        """Like `run`, for a call without a task. `make` runs in the trio thread."""
-        submission = Submission(self.portal, make, writes=writes)
+    async def submit(self, call: Startable[T]) -> T:
+        """Like `run`, for a call without a task. The calls of one turn cross as one."""
+        if asyncio.get_running_loop() is not self._loop:
+            return await AsyncioCallers(self.portal, self._make_error).submit(call)
+        future: asyncio.Future[Maybe[T]] = self._loop.create_future()
+        self._submitted.append((call, future))
+        if not self._is_posted:
+            self._is_posted = True  # first, because the trio thread may take the calls at any time
+            try:
+                self._post(self._start_submitted, self._refuse_submitted)
+            except Exception:  # in a forked process
+                self._is_posted = False
+                self._submitted.clear()
+                raise
+            self.portal.flush()
         try:
-            return self._unwrap(await self._start(submission.start))
+            return self._unwrap(await future)
         except asyncio.CancelledError:
-            self.portal.cancel(submission)
+            self.portal.cancel(call)
             raise
+
+    def _take_submitted(self) -> Iterator[tuple[Startable[Any], asyncio.Future[Any]]]:
+        self._is_posted = False
+        while self._submitted:
+            yield self._submitted.popleft()
+
+    def _start_submitted(self, _reply: object) -> None:
+        for call, future in self._take_submitted():
+            try:
+                call.start(partial(self._end_call, partial(self._reply, future), call.writes))
+            except Exception as error:  # noqa: BLE001 - raised where the caller waits
+                self._reply(future, Error(error))
+
+    def _refuse_submitted(self, refusal: Any) -> None:
+        for _, future in self._take_submitted():
+            self._reply(future, Error(copy(refusal.error)))
 
     def enter(self, manager: AbstractAsyncContextManager[T]) -> AsyncioContext[T]:
         """Keep a context manager of trio open for as long as the `async with` block."""
@@ -97,7 +129,8 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
 
     def _set_results(self) -> None:
         for future, result in self._take_results():
-            _set_result(future, result)
+            if not future.done():
+                future.set_result(result)
 
 
 def _reply_singly(future: asyncio.Future[Any], result: Maybe[Any]) -> None:

@@ -11,7 +11,7 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from math import inf
 from threading import get_ident, local, main_thread
 from time import monotonic
@@ -27,11 +27,10 @@ from quorumkit.bridge.callers import (
     MakeError,
     NextItem,
     Startable,
-    Submission,
     mark_use,
 )
 from quorumkit.bridge.opening import Opening
-from quorumkit.bridge.portal import Cancellable, Portal, Start, open_portal, with_portal
+from quorumkit.bridge.portal import Cancellable, Portal, Reply, Start, open_portal, with_portal
 from quorumkit.bridge.user_functions import Adapt, adapted, call_adapted, in_thread
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
 from quorumkit.errors import IN_DOUBT, NOT_WRITTEN, with_outcome
@@ -145,10 +144,13 @@ class ThreadCallers(Callers[Sleeper]):
         scope = trio.CancelScope()
         return self.wait(self._as_task(function, scope, writes=writes), scope, writes=writes)
 
-    def submit(self, make: Callable[[], Startable[T]], *, writes: bool = True) -> T:
-        """Like `run`, for a call without a task. `make` runs in the trio thread."""
-        submission = Submission(self.portal, make, writes=writes)
-        return self.wait(submission.start, submission, writes=writes)
+    def submit(self, call: Startable[T]) -> T:
+        """Like `run`, for a call without a task."""
+
+        def start(reply: Reply[T]) -> None:
+            call.start(partial(self._end_call, reply, call.writes))
+
+        return self.wait(start, call, writes=call.writes)
 
     @contextmanager
     def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:

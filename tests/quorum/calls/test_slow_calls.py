@@ -159,7 +159,7 @@ async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path
             RUNS.clear()
             MAY_END.clear()
             async with trio.open_nursery() as calls:
-                calls.start_soon(client.read, Sales.report)
+                calls.start_soon(client.watch(Sales.report).__anext__)
                 await until(lambda: RUNS)
                 calls.cancel_scope.cancel()
             MAY_END.set()

@@ -391,7 +391,7 @@ class ClientCore:
         request.waiting -= 1
         if request.waiting:
             return
-        if request.connection is not None and request.is_stoppable:
+        if request.connection is not None and request.operation == WATCH:
             request.connection.send("cancel", request.number)
         self._end_attempt(request)
         if request.session is not None:

@@ -25,8 +25,7 @@ WRITE, READ, WATCH, OPEN_SESSION = "write", "read", "watch", "open_session"
 """The operations that are not sent as they are. All others are named as in `service`."""
 
 _CHANGING: Final = (WRITE, "change", "transfer", "upgrade")
-_STOPPABLE: Final = (READ, WATCH, "upgrade")
-_COSTLY: Final = (*_STOPPABLE, "backup", "backup_part")
+_COSTLY: Final = (READ, WATCH, "upgrade", "backup", "backup_part")
 
 
 class RemoteCall(Generic[R]):
@@ -114,11 +113,6 @@ class ClientRequest:
     def is_batch(self) -> bool:
         """True if the server answers each of the calls separately."""
         return self.operation in (WRITE, READ)
-
-    @property
-    def is_stoppable(self) -> bool:
-        """True if a server should be told when no caller waits any more, to free its thread."""
-        return self.operation in _STOPPABLE
 
     @property
     def is_costly(self) -> bool:
