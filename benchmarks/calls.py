@@ -4,8 +4,10 @@
 
 Three durable servers on loopback keep a dict with 1,000 keys and values of 128 bytes. Each caller
 has one call in flight. The callers are in the leader's process, in a follower's, or in a process of
-their own that connects to the leader. `propose` is the layer below `do`: bytes from trio to an
-empty state machine. Only one cluster runs at a time, because an idle peer may use much CPU time.
+their own that connects to the leader. In the rows of `client processes` each caller has a process,
+like the workers of a web server, and two are given each server. `propose` is the layer below `do`:
+bytes from trio to an empty state machine.
+Only one cluster runs at a time, because an idle peer may use much CPU time.
 
 A peer is measured if it is installed: `pip install pysyncobj aetcd`, `etcd` on the PATH, and
 `benchmarks/peers/build hashicorp`. To measure a class of your own, use `quorum bench`.
@@ -16,7 +18,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import sys
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
 from itertools import groupby
@@ -45,6 +47,8 @@ WARM_UP = 0.25
 """The time before each measurement, as a part of it."""
 PAUSE_SECONDS = 0.1
 """The usual time until the last calls of a measurement are answered."""
+CLIENT_PROCESSES = 6
+"""The number of processes in the rows of `client processes`."""
 COLUMNS = Columns(
     {
         "path": "call",
@@ -56,14 +60,13 @@ COLUMNS = Columns(
         "peer_rate": "per second",
         "ratio": "ratio",
     },
-    {"path": 20, "ours": 26, "peer": 9},
+    {"path": 24, "ours": 26, "peer": 9},
 )
 NOTES = {
     "etcd": "etcd has its default settings, and the client aetcd for asyncio.",
-    "PySyncObj": "PySyncObj acknowledges writes without a sync, only counts them here, and has "
-    "no linearizable reads. Its "
-    "callers are callbacks, and each row has the faster of two tuned settings, "
-    "with and without batches.",
+    "PySyncObj": "PySyncObj acknowledges writes without a sync, and has no linearizable reads. It "
+    "is called from asyncio and keeps the same dict. Each row has the faster of two tuned "
+    "settings, with and without batches.",
     "hashicorp": "hashicorp is hashicorp/raft with raft-wal, whose callers are goroutines.",
 }
 LABELS = {"PySyncObj": "PySyncObj, which does not sync"}
@@ -88,12 +91,18 @@ class Route:
     ours: Side
     theirs: Sequence[Side]
 
+    def callers(self, options: argparse.Namespace) -> list[int]:
+        """Return the number of callers in each row of this route."""
+        if self.ours.at == "clients":
+            return [2 if options.quick else CLIENT_PROCESSES]
+        return list(options.callers)
+
 
 def main(argv: list[str] | None = None) -> None:
     """Measure, and print each row as it comes."""
     options = parse_options(argv)
     missing = missing_peers()
-    chosen = [one for one in routes(missing) if one.name.split()[0] in options.only]
+    chosen = [one for one in routes(missing) if one.name.split()[0].rstrip(",") in options.only]
     print(f"This takes about {duration_text(estimate(chosen, options))}.", file=sys.stderr)
     for name, advice in missing.items():
         print(f"{name} is left out: {advice}.", file=sys.stderr)
@@ -107,7 +116,7 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--only", type=lambda text: text.split(","), default="do,read,propose")
     parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.6, help="measured in each run")
+    parser.add_argument("--seconds", type=float, default=0.5, help="measured in each run")
     options = parser.parse_args(argv)
     if not set(options.only) <= {"do", "read", "propose"}:
         parser.error("--only takes do, read and propose, with commas")
@@ -135,7 +144,9 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     etcd, period = python_peer("etcd", "etcd_node.py"), "--period=0.001"
 
     def pysyncobj(at: str, *flags: str) -> Side:
-        return Side(python_peer("PySyncObj", "pysyncobj_node.py", *flags), at, write)
+        return Side(
+            python_peer("PySyncObj", "pysyncobj_node.py", *flags), at, {**write, "cmd": "store"}
+        )
 
     def route(name: str, ours: Side, *theirs: Side) -> Route:
         return Route(name, ours, [side for side in theirs if side.program.name not in missing])
@@ -147,33 +158,35 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     yield route("do at the leader", ours("leader", put), *at_leader)
     yield route("do at a follower", ours("follower", put), *at_follower)
     yield route("do through connect", ours("client", put), Side(etcd, "leader", write))
+    yield route("do, client processes", ours("clients", put), Side(etcd, "clients", write))
     yield route("read at the leader", ours("leader", get))
     yield route("read at a follower", ours("follower", get))
     yield route("read through connect", ours("client", get), Side(etcd, "leader", read))
+    yield route("read, client processes", ours("clients", get), Side(etcd, "clients", read))
     raw = [Side(program, "leader", write) for program in (OURS, go_peer("hashicorp"))]
     yield route("propose (raw, trio)", *raw)
 
 
-def clusters(chosen: Sequence[Route]) -> int:
-    """Return the number of clusters that are started, one after the other."""
-    return sum(1 + len(route.theirs) for route in chosen)
+def steps(chosen: Sequence[Route], options: argparse.Namespace) -> list[int]:
+    """Return the number of rows for each cluster that is started, one after the other."""
+    return [len(route.callers(options)) for route in chosen for _ in (route.ours, *route.theirs)]
 
 
 def estimate(chosen: Sequence[Route], options: argparse.Namespace) -> float:
     """Return the seconds that `measure` takes on an idle machine."""
     window: float = options.seconds * (1 + WARM_UP) + PAUSE_SECONDS
-    return clusters(chosen) * (START_SECONDS + len(options.callers) * int(options.runs) * window)
+    return sum(START_SECONDS + rows * int(options.runs) * window for rows in steps(chosen, options))
 
 
 async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[dict[str, Any]]:
     """Return the rows, and print those of each route when it is measured."""
-    rows, progress = [], Progress(clusters(chosen) * len(options.callers), quiet=not options.json)
+    rows, progress = [], Progress(sum(steps(chosen, options)), quiet=not options.json)
     if not options.json:
         progress.print(COLUMNS.head())
     for route in chosen:
         sides = (route.ours, *route.theirs)
-        results = [await measure_side(route.name, side, options, progress) for side in sides]
-        for callers, ours, *theirs in zip(options.callers, *results, strict=True):
+        results = [await measure_side(route, side, options, progress) for side in sides]
+        for callers, ours, *theirs in zip(route.callers(options), *results, strict=True):
             rows.append({"path": route.name, "callers": callers, **summary(route, ours, theirs)})
             if not options.json:
                 progress.print(COLUMNS.line(rows[-1]))
@@ -182,13 +195,13 @@ async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[
 
 
 async def measure_side(
-    name: str, side: Side, options: argparse.Namespace, progress: Progress
+    route: Route, side: Side, options: argparse.Namespace, progress: Progress
 ) -> list[Runs]:
     """Start a cluster, and return the runs for each number of callers."""
     results = []
     loop = {"warm": options.seconds * WARM_UP, "secs": options.seconds, **side.order}
     async with open_cluster(side.program) as cluster:
-        if name.startswith("read"):  # write all keys, so that each read returns a value
+        if route.name.startswith("read"):  # write all keys, so that each read returns a value
             write: dict[str, Any] = {
                 "call": store.PUT,
                 "size": len(store.VALUE),
@@ -196,10 +209,12 @@ async def measure_side(
                 "secs": 0,
             }
             await cluster.measure("load", c=len(store.KEYS), **write)
-        for callers in options.callers:
-            progress.step(f"{side.program.name}: {name}, {callers_text(callers)}")
-            runs = range(options.runs)
-            results.append([await cluster.measure(at=side.at, c=callers, **loop) for _ in runs])
+        run: Callable[..., Awaitable[dict[str, Any]]] = partial(cluster.measure, at=side.at)
+        if side.at == "clients":
+            run = cluster.measure_clients
+        for callers in route.callers(options):
+            progress.step(f"{side.program.name}: {route.name}, {callers_text(callers)}")
+            results.append([await run(c=callers, **loop) for _ in range(options.runs)])
     return results
 
 

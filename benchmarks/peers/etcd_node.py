@@ -1,7 +1,8 @@
 """etcd with a client in asyncio as a node program: `pip install aetcd`, and `etcd` on the PATH.
 
 Each node starts one etcd with its default settings, and is the client of that one. So the callers
-are connected to the leader, and have a process of their own. Reads are linearizable.
+are connected to the leader, and have a process of their own. Reads are linearizable. With
+`--connect` it is only a client.
 """
 
 from __future__ import annotations
@@ -48,14 +49,24 @@ async def obey(name: str, port: int) -> None:
                 leader = None
                 with suppress(aetcd.ClientError):
                     leader = (await client.status()).leader
-                say(ev="role", leader=leader is not None and leader.name == name)
+                say(
+                    ev="role",
+                    leader=leader is not None and leader.name == name,
+                    address=f"127.0.0.1:{port}",
+                )
             else:
                 value = os.urandom(order["size"])
                 await run_load(requests[order["cmd"]], order)
 
 
 def main() -> None:
-    options, (port,) = node_parser(__doc__).parse_args(), free_ports(1)
+    parser = node_parser(__doc__)
+    parser.add_argument("--connect", metavar="HOST:PORT", help="be a client of this server")
+    options = parser.parse_args()
+    if options.connect:
+        asyncio.run(obey("", int(options.connect.rpartition(":")[2])))
+        return
+    (port,) = free_ports(1)
     with subprocess.Popen(command_line(options, port), stdout=subprocess.DEVNULL) as etcd:
         try:
             asyncio.run(obey(f"n{options.id}", port))

@@ -4,15 +4,21 @@ Its batches (the default here) are faster for many callers, single entries (`--s
 By default it sends batches and commits every 0.1 s; `--period 0.001` makes it much faster.
 It keeps a journal, and does not sync it: what it acknowledges is not durable. That is how it is
 shipped, so that is how it is measured; the table says so.
+
+The order `load` counts, by callbacks in its own thread, which is its fastest way. The order `store`
+does what our callers do: tasks of asyncio write to a dict.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import sys
 import threading
 import time
+from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -22,23 +28,57 @@ from pysyncobj import (  # type: ignore[import-untyped,import-not-found,unused-i
     replicated,
 )
 
-from quorum.bench.load import Window, node_parser, say
+from quorum.bench.load import Window, node_parser, run_load, say
 
 
 class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
-    """A minimal replicated object that counts."""
+    """A minimal replicated object that counts, and has a dict."""
 
     def __init__(self, me: str, others: list[str], conf: Any) -> None:
         self.applied = 0
         super().__init__(me, others, conf)
+        self.values: dict[str, bytes] = {}
 
     @replicated  # type: ignore[untyped-decorator,unused-ignore]
     def put(self, _data: bytes) -> None:
         """Increment the counter."""
         self.applied += 1
 
+    @replicated  # type: ignore[untyped-decorator,unused-ignore]
+    def store(self, key: str, value: bytes) -> None:
+        """Set a key."""
+        self.values[key] = value
 
-def run_load(counter: Counter, data: bytes, *, c: int, warm: float, secs: float) -> None:
+
+async def run_tasks(counter: Counter, order: dict[str, Any]) -> None:
+    """Run a closed loop of asyncio tasks that write to the dict."""
+    loop, value = asyncio.get_running_loop(), os.urandom(order["size"])
+    keys = cycle([f"key-{number:04}" for number in range(1000)])
+    waiting: set[asyncio.Future[None]] = set()
+
+    def wake(future: asyncio.Future[None]) -> None:
+        if future in waiting:
+            waiting.remove(future)
+            future.set_result(None)
+
+    def request() -> asyncio.Future[None]:
+        waiting.add(future := loop.create_future())
+        counter.store(next(keys), value, callback=lambda *_: answered(future))
+        return future
+
+    def answered(future: asyncio.Future[None]) -> None:
+        with suppress(RuntimeError):  # the measurement has ended without this answer
+            loop.call_soon_threadsafe(wake, future)
+
+    load = asyncio.create_task(run_load(request, order))
+    await asyncio.wait([load], timeout=order["warm"] + order["secs"])
+    while not (await asyncio.wait([load], timeout=1))[0]:  # it never answers a call that was lost
+        for future in list(waiting):
+            wake(future)
+    await load
+
+
+def run_callbacks(counter: Counter, data: bytes, *, c: int, warm: float, secs: float) -> None:
     """Run a closed loop by callbacks, which is its fastest way: each answer sends the next."""
     window, finished = Window(), threading.Semaphore(0)
 
@@ -106,7 +146,11 @@ def main() -> None:
                 say(ev="role", leader=bool(leads), applied=counter.applied)
             case "load":
                 load = (counter, os.urandom(command.pop("size")))
-                threading.Thread(target=run_load, args=load, kwargs=command, daemon=True).start()
+                threading.Thread(
+                    target=run_callbacks, args=load, kwargs=command, daemon=True
+                ).start()
+            case "store":
+                asyncio.run(run_tasks(counter, command))
             case "probe":
                 threading.Thread(target=probe, args=(counter,), daemon=True).start()
             case "quit":

@@ -26,6 +26,7 @@ from collections.abc import AsyncIterator, Generator, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import islice
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 import trio
@@ -141,8 +142,8 @@ class Cluster:
     nodes: list[Node]
     leader: Node
     _nursery: trio.Nursery
-    _clients: dict[Node, Node] = field(factory=dict)
-    """The processes of the clients, by the server to which they are connected."""
+    _clients: dict[tuple[Node, int], Node] = field(factory=dict)
+    """The processes of the clients, by the server whose address they were given, and a number."""
 
     async def find_leader(self) -> None:
         """Poll the running nodes until one leads and has applied an entry."""
@@ -165,11 +166,17 @@ class Cluster:
             return self.leader
         if place == "follower":
             return next(node for node in self.nodes if node is not self.leader)
-        if self.leader not in self._clients:
-            argv = [*self.program.argv, "--connect", self.addresses[self.nodes.index(self.leader)]]
-            self._clients[self.leader] = Node(await self._nursery.start(run_node, argv), argv)
-            await self._clients[self.leader].get_ready()
-        return self._clients[self.leader]
+        return await self._client(self.leader, 0)
+
+    async def _client(self, server: Node, number: int) -> Node:
+        """Start a client unless it runs. The event `role` may name an address for clients."""
+        if (server, number) not in self._clients:
+            role = await server.ask("role")
+            address = role.get("address", self.addresses[self.nodes.index(server)])
+            argv = [*self.program.argv, "--connect", address]
+            self._clients[server, number] = Node(await self._nursery.start(run_node, argv), argv)
+            await self._clients[server, number].get_ready()
+        return self._clients[server, number]
 
     async def restart(self, node: Node) -> None:
         """Start a killed node again in its old directory."""
@@ -185,6 +192,19 @@ class Cluster:
         used = sum(one.cpu() for one in self.nodes) - before
         result = await node.hear("result")
         return {**result, "cpu_ms_per_op": used * 1e3 / max(1, result["ops"])}
+
+    async def measure_clients(self, cmd: str, c: int, **fields: object) -> dict[str, Any]:
+        """Run one caller in each of `c` clients, which are given the servers in turn.
+
+        They stand for the workers of a web server, whose calls cannot share a batch. The result has
+        the sum of their rates, and the medians of their latencies.
+        """
+        clients = [await self._client(self.nodes[n % len(self.nodes)], n) for n in range(c)]
+        for client in clients:
+            await client.tell(cmd=cmd, c=1, **fields)
+        results = [await client.hear("result") for client in clients]
+        latencies = {key: median(one[key] for one in results) for key in ("p50_ms", "p99_ms")}
+        return {"ops_s": sum(one["ops_s"] for one in results), **latencies}
 
 
 @asynccontextmanager
