@@ -210,7 +210,7 @@ class Client(ClientFacade[AsyncioCallers]):
         return self._run_in_trio(call)
 
     async def _run_in_trio(self, call: RemoteCall[T]) -> T:
-        """Serve another loop than the first. A connection for each short-lived one costs more."""
+        """Serve a transport of the user, or another loop than the one that opened the client."""
         await self.callers.run(partial(self.inner._shared.driver.wait, call), writes=call.writes)  # noqa: SLF001 - its facade
         return call.result()
 
@@ -223,8 +223,8 @@ class Client(ClientFacade[AsyncioCallers]):
     transfer_leadership = awaited(quorum.Client.transfer_leadership)
 
 
-def _new_driver(shared: OpenClient) -> AsyncioDriver:
-    return AsyncioDriver(shared.new_core())
+def _new_driver(shared: OpenClient, callers: AsyncioCallers) -> AsyncioDriver:
+    return AsyncioDriver(shared.new_core(), callers.loop)
 
 
 connect = opener(quorum.connect, Client, make_error)

@@ -222,7 +222,7 @@ class Client(ClientFacade[ThreadCallers]):
     transfer_leadership = blocking(quorum.Client.transfer_leadership)
 
 
-def _new_driver(shared: OpenClient) -> ThreadDriver:
+def _new_driver(shared: OpenClient, _callers: ThreadCallers) -> ThreadDriver:
     return ThreadDriver(shared.new_core)
 
 

@@ -75,7 +75,7 @@ class ClientFacade(Facade[C, Client]):
     def __init__(self, callers: C, inner: Client) -> None:
         self._opened = self._current = callers, inner
 
-    def _local(self, make: Callable[[OpenClient], D]) -> tuple[Client, D | None]:
+    def _local(self, make: Callable[[OpenClient, C], D]) -> tuple[Client, D | None]:
         """Return the client of this process, and the direct driver that all its parts share.
 
         There is no such driver for a transport of the user, which is code for trio.
@@ -84,7 +84,7 @@ class ClientFacade(Facade[C, Client]):
         shared = client._shared  # noqa: SLF001 - its facade
         if shared.direct_driver is None and shared.open_stream is None:
             with _RECONNECTIONS.get().lock:
-                shared.direct_driver = shared.direct_driver or make(shared)
+                shared.direct_driver = shared.direct_driver or make(shared, callers)
             if callers.portal.ended:  # `connect` has ended before it could close this driver
                 shared.direct_driver.close()
         return client, shared.direct_driver  # type: ignore[return-value]  # `make` has made it

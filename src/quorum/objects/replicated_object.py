@@ -399,20 +399,11 @@ class Replicated(StateMachine, Generic[S]):
     def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
         calls = split_calls(payload)
         if calls is None:
-            return self._apply(payload, index, stamp, 0)
-        return Results(
-            self._apply(call, index, stamp, position) if call else None
-            for position, call in enumerate(calls)
-        )
+            return self._apply(payload, index, stamp)
+        return Results([self._apply(call, index, stamp) if call else None for call in calls])
 
-    def _apply(
-        self,
-        payload: bytes,
-        index: Index,
-        stamp: int,
-        position: int,  # noqa: ARG002 - a database needs it
-    ) -> bytes | Failed | WithoutResult:
-        """Apply the call at this position of an entry."""
+    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
+        """Apply one of the calls of an entry."""
         try:
             name, plain, *carried = cbor2.loads(
                 payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH

@@ -46,7 +46,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
     ) -> None:
         super().__init__(portal, make_error, managers)
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self._submitted: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
         self._is_posted = False
         """True from the first of the `_submitted` calls until the trio thread takes them."""
@@ -66,9 +66,9 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
 
     async def submit(self, call: Startable[T]) -> T:
         """Like `run`, for a call without a task. The calls of one turn cross as one."""
-        if asyncio.get_running_loop() is not self._loop:
+        if asyncio.get_running_loop() is not self.loop:
             return await AsyncioCallers(self.portal, self._make_error).submit(call)
-        future: asyncio.Future[Maybe[T]] = self._loop.create_future()
+        future: asyncio.Future[Maybe[T]] = self.loop.create_future()
         self._submitted.append((call, future))
         if not self._is_posted:
             self._is_posted = True  # first, because the trio thread may take the calls at any time
@@ -87,8 +87,9 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
 
     def _take_submitted(self) -> Iterator[tuple[Startable[Any], asyncio.Future[Any]]]:
         self._is_posted = False
-        while self._submitted:
-            yield self._submitted.popleft()
+        with suppress(IndexError):  # after the end of the portal, two threads may empty it at once
+            while self._submitted:
+                yield self._submitted.popleft()
 
     def _start_submitted(self, _reply: object) -> None:
         for call, future in self._take_submitted():
@@ -108,7 +109,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Maybe[T]] = loop.create_future()
-        self._post(start, partial(self._reply if loop is self._loop else _reply_singly, result))
+        self._post(start, partial(self._reply if loop is self.loop else _reply_singly, result))
         self.portal.flush()
         return result
 
@@ -125,7 +126,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         return self._unwrap(result.result())
 
     def _deliver(self) -> None:
-        _call_soon(self._loop, self._set_results)
+        _call_soon(self.loop, self._set_results)
 
     def _set_results(self) -> None:
         for future, result in self._take_results():

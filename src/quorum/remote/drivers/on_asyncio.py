@@ -71,11 +71,11 @@ class _Protocol(asyncio.BufferedProtocol):
 
 
 class AsyncioDriver(ClientDriver):
-    """Runs a client in callbacks of the loop in which it is made."""
+    """Runs a client in callbacks of one loop. It starts nothing before the first call."""
 
-    def __init__(self, core: ClientCore) -> None:
-        self.loop = asyncio.get_running_loop()
-        super().__init__(core, self.loop.time)
+    def __init__(self, core: ClientCore, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(core, loop.time)
+        self.loop = loop
         self._protocols: dict[ClientConnection, _Protocol] = {}
         self._dials: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
