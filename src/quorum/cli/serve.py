@@ -28,12 +28,11 @@ from typing import Any
 
 import trio
 
-from quorum.cli.monitoring import Monitoring
 from quorum.errors import MachineFailed, QuorumError
 from quorum.loading import load_object
+from quorum.monitoring import serve_monitoring
 from quorum.replica.serve import serve
 from quorumkit.addresses import parse_address
-from quorumkit.listeners import open_tcp_listeners
 from quorumkit.nursery import background_tasks
 from quorumkit.system import STOP_SIGNALS, switch_threads_often
 
@@ -57,10 +56,7 @@ async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] 
         async with serve(state, **settings) as replica, background_tasks() as nursery:
             switch_threads_often()
             if http is not None:
-                listeners = await open_tcp_listeners(http)
-                nursery.start_soon(
-                    trio.serve_listeners, Monitoring(replica.server).answer, listeners
-                )
+                await nursery.start(serve_monitoring, replica.server, http)
             await anext(signals)
 
 

@@ -15,11 +15,29 @@ import trio
 
 from quorum.health import check
 from quorum.trio.server import Server
+from quorumkit.listeners import open_tcp_listeners
+
+__all__ = ["serve_monitoring"]
 
 REQUEST_BYTES_MAX: Final = 16 << 10
 REQUEST_SECONDS: Final = 5.0
 CONNECTIONS_MAX: Final = 64
 """Further connections are closed at once, so that they cannot use up the server's files."""
+
+
+async def serve_monitoring(
+    server: Server,
+    address: tuple[str, int],
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Answer `/health/live`, `/health/ready` and `/metrics` at this host and port, until cancelled.
+
+    Start it with `nursery.start`, which raises `OSError` if the port is in use.
+    """
+    listeners = await open_tcp_listeners(address)
+    task_status.started()
+    await trio.serve_listeners(Monitoring(server).answer, listeners)
 
 
 class _Response(NamedTuple):
