@@ -239,7 +239,9 @@ def test_public_names_are_those_in_all():
 
 def test_the_library_with_its_tests_and_examples_needs_no_application():
     """`python -m tests.versions --wheel` runs them with the library alone."""
-    application = re.compile(r"\b(catalog_agent|quorum_patroni|apps\.(agent|patroni))\b")
+    application = re.compile(
+        r"\b(catalog_agent|quorum_(patroni|sqlite)|apps\.(agent|patroni|sqlite))\b"
+    )
     paths = [path for top in ("src", "tests", "examples") for path in ROOT.glob(f"{top}/**/*.py")]
     found = {name_of(path) for path in paths if application.search(path.read_text("utf-8"))}
 

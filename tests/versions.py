@@ -27,9 +27,9 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 UV: Final = (sys.executable, "-m", "uv", "--quiet")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 RESOLUTIONS: Final = {"newest": "highest", "lowest": "lowest-direct"}
-NOT_FREE_THREADED: Final = ("grpcio", "psycopg2-binary")
+NOT_FREE_THREADED: Final = ("grpcio", "psycopg2-binary", "pysqlite3-binary")
 """These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
-APPLICATIONS: Final = ("apps/agent", "apps/patroni")
+APPLICATIONS: Final = ("apps/agent", "apps/patroni", "apps/sqlite")
 LIBRARY_TESTS: Final = ("tests", "--ignore=tests/test_benchmarks.py")
 """The arguments of pytest for all that needs no application. Some benchmarks run the agent."""
 QUICK: Final = (
@@ -113,10 +113,10 @@ def run_tests(python: str, versions: str, tests: list[str]) -> str:
     """Run the tests in a fresh environment. `lowest` means the lowest release that has a wheel."""
     applications: tuple[str, ...] = APPLICATIONS
     if python.endswith("t"):  # RE2, which the agent needs, has no wheels for it
-        applications = ("apps/patroni",)
+        applications = ("apps/patroni", "apps/sqlite")
         tests = [one for one in tests if not one.startswith("apps/agent")]
         if not any(Path(ROOT, one.partition("::")[0]).exists() for one in tests if one):
-            tests += [*LIBRARY_TESTS, "apps/patroni/tests"]
+            tests += [*LIBRARY_TESTS, "apps/patroni/tests", "apps/sqlite/tests"]
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, excluded = Path(directory, "bin", "python"), Path(directory, "excluded.txt")
         excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))

@@ -1,0 +1,1 @@
+"""A small Django site. Only `settings.py` knows that its database is replicated."""

@@ -1,0 +1,41 @@
+"""A replicated SQLite database behind ordinary `sqlite3` connections.
+
+    import sqlite3, quorum_sqlite
+
+    members = "ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000"
+    with quorum_sqlite.serve(name="ann", directory="data", members=members):
+        db = sqlite3.connect("data")
+        with db:  # ends when a majority has stored the transaction
+            db.execute("INSERT INTO orders VALUES (random(), datetime('now'))")
+
+Once this package is imported, the directory of a server on this machine is the name of a database.
+Other databases are not affected. The guide is `docs/sqlite.md`.
+"""
+
+from __future__ import annotations
+
+from quorum_sqlite.child import serve
+from quorum_sqlite.extension import load_extension
+from quorum_sqlite.protocol import OutcomeUnknown
+
+__all__ = ["is_outcome_unknown", "serve"]
+
+_UNKNOWN_CODES = (OutcomeUnknown.code, OutcomeUnknown.code & 0xFF)
+"""Where pysqlite3 stands in for `sqlite3`, all I/O errors have one code. They count as unknown."""
+
+
+def is_outcome_unknown(error: BaseException) -> bool:
+    """Return True if this error is that of a commit that may have happened, or may yet.
+
+    After any other error of a commit, the transaction has changed nothing. The error may be that of
+    a library which wraps the one of `sqlite3`, as Django and SQLAlchemy do.
+    """
+    cause: BaseException | None = error
+    while cause is not None:
+        if getattr(cause, "sqlite_errorcode", None) in _UNKNOWN_CODES:
+            return True
+        cause = cause.__cause__ or cause.__context__
+    return False
+
+
+load_extension()

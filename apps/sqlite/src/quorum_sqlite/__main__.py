@@ -1,0 +1,5 @@
+"""`python -m quorum_sqlite` is the command `quorum-sqlite`."""
+
+from quorum_sqlite.cli import main
+
+raise SystemExit(main())

@@ -1,0 +1,80 @@
+"""Runs the server as a part of the application: it starts and ends with it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+STARTED: Final = "started\n"
+"""The server prints this line for its parent once its socket is open."""
+
+STOP_SECONDS_MAX: Final = 30.0
+
+
+@contextmanager
+def serve(
+    *,
+    name: str | None = None,
+    directory: str | Path | None = None,
+    members: Mapping[str, str] | str | None = None,
+    listen: str | None = None,
+    cluster: str | None = None,
+    file: str | Path | None = None,
+    http: str | None = None,
+    idle_timeout: float | None = None,
+) -> Iterator[None]:
+    """Run this machine's server for as long as the `with` block. Statements wait for a leader.
+
+    The server is a child process, which also ends if the application is killed. In a thread it
+    would need the GIL. Python holds that while it waits for a connection that another thread is
+    using, and the other thread would wait for the server.
+
+    Args:
+        name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
+            variables. Settings of Raft and TLS come from `file`, or from variables.
+        http: `host:port` for `/health/live`, `/health/ready` and `/metrics`.
+        idle_timeout: seconds after which an idle write transaction is rolled back, if other
+            writers wait. The default is 5.
+
+    Raises:
+        ChildProcessError: the server could not start, or has failed during the block. It writes
+            the reason to standard error.
+
+    """
+    if isinstance(members, Mapping):
+        members = ",".join(f"{member}={address}" for member, address in members.items())
+    parent = os.getpid()
+    options = {
+        "name": name, "data-dir": directory, "members": members, "listen": listen,
+        "cluster": cluster, "config": file, "http": http, "idle-timeout": idle_timeout,
+        "log-level": "WARNING", "parent": parent,
+    }  # fmt: skip
+    command = [sys.executable, "-m", "quorum_sqlite", "serve"]
+    command += [f"--{option}={value}" for option, value in options.items() if value is not None]
+    # In a session of its own, it outlives a Ctrl-C for as long as the application needs it.
+    child = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)  # noqa: S603
+    assert child.stdout is not None
+    try:
+        with child.stdout:
+            has_started = child.stdout.readline() == STARTED
+        if has_started:
+            yield
+    finally:
+        if os.getpid() == parent:  # a forked worker leaves the server to its parent
+            _stop(child)
+    if child.returncode or not has_started:
+        raise ChildProcessError("the database server has failed: see its message on standard error")
+
+
+def _stop(child: subprocess.Popen[str]) -> None:
+    child.terminate()
+    try:
+        child.wait(STOP_SECONDS_MAX)
+    except subprocess.TimeoutExpired:
+        child.kill()
+        child.wait()

@@ -1,0 +1,297 @@
+"""The replicated state: the pages of one SQLite file, and the queue for the right to write.
+
+This module runs no SQL. A write says "on state X, change these bytes, which gives state Y", and is
+applied only to X. So a write that is late, repeated or in conflict changes nothing, whoever leads.
+All safety rests on this rule. The queue only avoids conflicts.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from enum import IntEnum
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+from threading import Condition
+from typing import Any, Final
+from zlib import crc32
+
+import cbor2
+from attrs import asdict, define, field
+
+from quorum import Entries, OnDisk, StateMachine, StorageError, UnsupportedFormat
+from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, PageMap, Patches, View, patched
+from quorum_sqlite.protocol import PAGE, PAGES_MAX
+from quorumkit.system import sync_directory, sync_file
+
+MAGIC: Final = b"quorum.sqlite.pages/1\n"
+"""The beginning of snapshots and checkpoints, with the version of their format."""
+
+
+class Step(IntEnum):
+    """An entry of the log is the name of its sender, and a list of steps with their arguments."""
+
+    WRITE = 0
+    JOIN = 1
+    """Put the sender at the end of the queue, unless it is in the queue."""
+    LEAVE = 2
+    """Remove the named server from the queue."""
+    WANT = 3
+    """Ask for pages that are damaged at the sender."""
+    REPAIR = 4
+    """Supply such pages, as they are in the named state."""
+
+
+@define
+class State:
+    """All that is replicated besides the pages."""
+
+    id: bytes = b""
+    """Names the content of the database: the random ID of the last transaction."""
+    count: int = 0
+    """The number of pages."""
+    last_writes: dict[str, bytes] = field(factory=dict)
+    """The ID of the last write of each server, from which that server learns the outcome."""
+    staged_id: bytes = b""
+    """The ID of a large write whose first parts have arrived."""
+    staged_parts: int = 0
+    queue: list[str] = field(factory=list)
+    """The servers that want to write. It is the turn of the first."""
+    turns: int = 0
+    """Counts how often another server has become the first."""
+    signs_of_life: int = 0
+    """Counts the changes of the queue, and the entries of its first server."""
+    wanted: list[int] = field(factory=list)
+    """Pages that are damaged at some server."""
+
+
+class PageMachine(StateMachine, OnDisk):
+    """Applies changes of pages. `lock` guards the state, the file and its views."""
+
+    def __init__(self) -> None:
+        self.lock = Condition()
+        self.on_change: Callable[[], None] = lambda: None
+        """Is called under the lock, after each change of the state."""
+
+    def view(self) -> View:
+        """Return the database as it is now."""
+        with self.lock:
+            return View(self.file, self.state.id, self.state.count)
+
+    def page(self, number: int) -> bytes:
+        """Return the page that a write changes. Pages beyond the end count as zeros."""
+        return self.file.read(number) if number < self.state.count else ZEROS
+
+    def apply(self, entries: Entries) -> list[None]:
+        """See `StateMachine.apply`."""
+        with self.lock:
+            for payload in entries.payloads:
+                sender, steps = cbor2.loads(payload)
+                for kind, *arguments in steps:
+                    self._apply(sender, kind, arguments)
+            self.on_change()
+        if len(self.file.recent) >= self.file.RECENT_PAGES_MAX:
+            self.sync(entries.last)
+        return [None] * len(entries)
+
+    def _apply(self, sender: str, kind: Step, arguments: list[Any]) -> None:
+        state, queue, before = self.state, self.state.queue, list(self.state.queue)
+        match kind, arguments:
+            case Step.WRITE, [base, *write] if self._is_present(base):
+                self._write(sender, *write)
+            case Step.JOIN, [] if sender not in queue:
+                queue.append(sender)
+            case Step.LEAVE, [name] if name in queue:
+                queue.remove(name)
+            case Step.WANT, [numbers]:
+                state.wanted = sorted({*state.wanted, *numbers})
+            case Step.REPAIR, [base, pages] if self._is_present(base):
+                for number, page in pages.items():
+                    self.file.repair(number, page)
+                state.wanted = [number for number in state.wanted if number not in pages]
+        state.wanted = [number for number in state.wanted if number < state.count]
+        state.turns += queue[:1] != before[:1]
+        state.signs_of_life += queue != before or queue[:1] == [sender]
+
+    def _is_present(self, state_id: bytes) -> bool:
+        return state_id == self.state.id
+
+    def _write(  # noqa: PLR0917 - the fields of the step
+        self, sender: str, id: bytes, count: int, part: int, parts: int, changes: dict[int, Patches]
+    ) -> None:
+        """Stage one part of a write. The last part makes all of them visible."""
+        state = self.state
+        if part != (state.staged_parts if id == state.staged_id else 0):
+            return
+        if part == 0:
+            self._staged = PageMap(self.directory)
+        for number, patches in changes.items():
+            self._staged[number] = patched(self.page(number), patches)
+        state.staged_id, state.staged_parts = id, part + 1
+        if state.staged_parts < parts:
+            return
+        staged, self._staged = self._staged, PageMap(self.directory)
+        for number in staged:
+            self.file.change(number, staged[number])
+        for number in range(state.count, count):
+            if number not in staged:  # SQLite does not write new pages that are free
+                self.file.change(number, ZEROS)
+        state.id, state.count, state.last_writes[sender] = id, count, id
+        state.staged_id, state.staged_parts = b"", 0
+
+    def after_recovery(self, index: int, stamp: int) -> None:  # noqa: ARG002 - see the base class
+        """Forget the servers of the old cluster."""
+        self.state.queue.clear()
+        self.state.last_writes.clear()
+
+    # The files. A checkpoint has the state, and the pages that the database file may still lack. It
+    # is replaced atomically before that file is changed, so a torn write there does no harm.
+
+    def open(self, directory: Path | None) -> int:
+        """See `OnDisk.open`."""
+        assert directory is not None, "the server always has a data directory"
+        self.directory, checkpoint = directory, directory / "checkpoint"
+        for path in chain(directory.glob("incoming*"), directory.glob("journal-*")):
+            path.unlink(missing_ok=True)
+        if not checkpoint.exists():
+            self.state, self._staged = State(), PageMap(directory)
+            self.file = PageFile(directory / "database")
+            return 0
+        _verify(checkpoint)
+        pages = _split(_chunks_of(checkpoint))
+        header, self.state, self._staged = self._read_header(pages)
+        self.file = PageFile(directory / header["file"])
+        self.file.write(zip(header["recent"], pages, strict=False), self.state.count)
+        return int(header["index"])
+
+    def sync(self, index: int) -> None:
+        """See `OnDisk.sync`. Only this thread changes pages, so it reads them without the lock."""
+        file, recent, numbers = self.file, self.file.recent, sorted(self.file.recent)
+        header = self._header(index=index, file=file.path.name, recent=numbers)
+        _save(self.directory / "checkpoint", chain(header, (recent[each] for each in numbers)))
+        with self.lock:  # a view may still read pages beyond the end
+            count = max([self.state.count, *(view.count_in_file for view in file.views)])
+        file.write(((number, recent[number]) for number in numbers), count)
+        with self.lock:
+            file.forget_recent()
+        for path in self.directory.glob("database*"):
+            if path.stem != file.path.name:
+                path.unlink()
+
+    def close(self) -> None:
+        """Do nothing: the file is closed when its last view ends."""
+
+    def _header(self, **more: Any) -> Iterator[bytes]:
+        """Return the state, padded to whole pages, and then the pages of a staged write."""
+        staged, numbers = self._staged, list(self._staged)
+        data = cbor2.dumps({"state": asdict(self.state), "staged": numbers, **more})
+        data = MAGIC + len(data).to_bytes(8) + data
+        return chain([data + bytes(-len(data) % PAGE)], (staged[number] for number in numbers))
+
+    def _read_header(self, pages: Iterator[bytes]) -> tuple[dict[str, Any], State, PageMap]:
+        data, start = next(pages), len(MAGIC) + 8
+        if not data.startswith(MAGIC):
+            raise UnsupportedFormat(
+                "this state is not of this release of quorumkit-sqlite: export it with the release "
+                "that wrote it, and use `quorum-sqlite import`"
+            )
+        end = start + int.from_bytes(data[len(MAGIC) : start])
+        data += b"".join(islice(pages, (end - 1) // PAGE))
+        header, staged = cbor2.loads(data[start:end]), PageMap(self.directory)
+        for number in header["staged"]:
+            staged[number] = next(pages)
+        return header, State(**header["state"]), staged
+
+    # Snapshots: the header, and then all pages.
+
+    def snapshot(self) -> Iterator[bytes]:
+        """See `StateMachine.snapshot`. The iterator raises `OSError` at a damaged page."""
+        return map(_undamaged, chain(self._header(), self._all_pages(self.view())))
+
+    state_digest = snapshot
+
+    def _all_pages(self, view: View) -> Iterator[bytes]:
+        for first in range(0, view.count, PAGES_MAX):
+            with self.lock:
+                pages = view.read_many(range(first, min(first + PAGES_MAX, view.count)))
+            yield DAMAGED if DAMAGED in pages else b"".join(pages)
+
+    def export(self) -> Callable[[Path], None]:
+        """See `OnDisk.export`."""
+        return partial(_write_file, chunks=self.snapshot())
+
+    def restore(self, snapshot: bytes) -> None:
+        """See `StateMachine.restore`."""
+        self.restore_chunks(iter([snapshot]))()
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `StateMachine.restore_chunks`. Open transactions go on with the old file."""
+        pages = _split(chunks)
+        _, state, staged = self._read_header(pages)
+        PageFile(self.directory / "incoming").write(enumerate(pages), state.count)
+
+        def install() -> None:
+            path = self.directory / f"database-{os.urandom(8).hex()}"
+            for suffix in ("", ".checksums"):
+                (self.directory / f"incoming{suffix}").rename(path.with_suffix(suffix))
+            with self.lock:
+                self.state, self._staged, self.file = state, staged, PageFile(path)
+                self.on_change()
+
+        return install
+
+
+def _undamaged(chunk: bytes) -> bytes:
+    if chunk == DAMAGED:
+        raise OSError("a page of the database is damaged, and waits for its repair")
+    return chunk
+
+
+def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the whole pages in a stream."""
+    rest = b""
+    for chunk in chunks:
+        data = rest + chunk
+        end = len(data) - len(data) % PAGE
+        yield from (data[offset : offset + PAGE] for offset in range(0, end, PAGE))
+        rest = data[end:]
+
+
+def _chunks_of(path: Path) -> Iterator[bytes]:
+    with path.open("rb") as file:
+        yield from iter(partial(file.read, PAGES_MAX * PAGE), b"")
+
+
+def _write_file(path: Path, chunks: Iterable[bytes]) -> None:
+    with path.open("wb") as file:
+        file.writelines(chunks)
+
+
+def _save(path: Path, chunks: Iterable[bytes]) -> None:
+    """Replace a file atomically and durably. It ends with a checksum."""
+    unfinished, checksum = path.with_suffix(".new"), 0
+    try:
+        with unfinished.open("wb") as file:
+            for chunk in chunks:
+                file.write(chunk)
+                checksum = crc32(chunk, checksum)
+            file.write(checksum.to_bytes(4, "little"))
+            file.flush()
+            sync_file(file.fileno())
+        unfinished.replace(path)
+    finally:
+        unfinished.unlink(missing_ok=True)
+    sync_directory(path.parent)
+
+
+_CHECKSUM_OF_INTACT_FILE: Final = crc32(bytes(4))
+"""Any data, followed by its own CRC-32, has this CRC-32."""
+
+
+def _verify(path: Path) -> None:
+    checksum = 0
+    for chunk in _chunks_of(path):
+        checksum = crc32(chunk, checksum)
+    if checksum != _CHECKSUM_OF_INTACT_FILE:
+        raise StorageError(f"{path} is damaged: replace this server with `quorum members`")

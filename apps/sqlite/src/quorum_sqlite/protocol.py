@@ -1,0 +1,78 @@
+"""The protocol between the SQLite extension (`vfs.c`) and the server of its machine.
+
+Each SQLite connection has a connection to the Unix socket in the server's directory. A request is
+a `REQUEST`, and only `WRITE` is followed by a page. A reply is a `REPLY`, followed by the reason
+for an error, the numbers of some pages, and these pages. Pages are numbered from 0.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from struct import Struct
+from typing import Final
+
+SOCKET_NAME: Final = "sqlite-1.socket"
+"""The socket's name in the folder `state`. The number is the version of this protocol."""
+
+PAGE: Final = 4096
+PAGES_MAX: Final = 64
+"""The number of pages that fit into one reply."""
+
+REASON_BYTES_MAX: Final = 511
+
+REQUEST: Final = Struct("=II")
+"""The `Request`, and the number of a page."""
+
+REPLY: Final = Struct("=iIIII")
+"""SQLite's result code, the number of pages of the database, whether the connection's cache is
+valid, the number of pages in this reply, and the length of the reason."""
+
+WAITING: Final = -1
+"""The code of a reply which says that the server is at work, and that another reply follows."""
+
+
+class Request(IntEnum):
+    """What a connection asks for. `WRITE` and `END` get no reply."""
+
+    BEGIN_READ = 0
+    BEGIN_STALE_READ = 1
+    BEGIN_WRITE = 2
+    UPGRADE = 3
+    """Let a transaction that has begun as a reader write."""
+    READ = 4
+    WRITE = 5
+    SYNC = 6
+    """Commit the written pages, unless they are those of a rollback, and end the turn."""
+    RELEASE = 7
+    """End the turn without a change. The transaction may go on reading."""
+    END = 8
+
+
+class RequestFailed(Exception):
+    """Becomes SQLite's error. The application gets the message from `PRAGMA quorum_error`."""
+
+    code = 3338  # SQLITE_IOERR_ACCESS
+
+
+class Conflict(RequestFailed):
+    """The transaction has changed nothing, and can be repeated: "database is locked"."""
+
+    code = 517  # SQLITE_BUSY_SNAPSHOT
+
+
+class OutcomeUnknown(RequestFailed):
+    """The transaction may have been committed, or may yet be: "disk I/O error"."""
+
+    code = 1034  # SQLITE_IOERR_FSYNC
+
+
+class PageDamaged(RequestFailed):
+    """This server has lost a page, and has not yet got it from another one: "disk I/O error"."""
+
+    code = 8202  # SQLITE_IOERR_DATA
+
+
+class NoRoom(RequestFailed):
+    """The pages of a large transaction cannot be stored: "database or disk is full"."""
+
+    code = 13  # SQLITE_FULL

@@ -1,0 +1,284 @@
+"""Answers the requests of one SQLite connection, in a thread of its own."""
+
+from __future__ import annotations
+
+import socket
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from struct import pack
+from threading import Event
+from time import monotonic, sleep
+from typing import Final
+
+from quorum_sqlite.pages import DAMAGED, PageMap, View
+from quorum_sqlite.protocol import (
+    PAGE,
+    PAGES_MAX,
+    REASON_BYTES_MAX,
+    REPLY,
+    REQUEST,
+    WAITING,
+    Conflict,
+    NoRoom,
+    OutcomeUnknown,
+    PageDamaged,
+    Request,
+    RequestFailed,
+)
+from quorum_sqlite.writer import Batch, Turn, Writer
+
+COMMIT_SECONDS_MAX = 30.0
+"""The outcome of a commit is unknown if this server has got nothing committed for so long."""
+
+REPAIR_SECONDS_MAX = 5.0
+"""A read waits so long for the repair of a damaged page."""
+
+WAITING_SECONDS: Final = 0.25
+"""A waiting connection gets a sign of life this often. If it has given up, that ends its wait."""
+
+LIKELY_PAGES_MAX: Final = 8
+"""A transaction gets so many of the pages that its connection has last asked for at its start."""
+
+# Fields in the first page; see https://sqlite.org/fileformat2.html#the_database_header.
+_PAGE_SIZE: Final = slice(16, 18)
+_JOURNAL_MODE: Final = slice(18, 20)
+_CHANGE_COUNTER: Final = slice(24, 28)
+_PAGE_COUNT: Final = slice(28, 32)
+_SCHEMA_COOKIE: Final = slice(40, 44)
+_ROLLBACK_JOURNAL: Final = b"\1\1"
+
+
+class _Disconnected(Exception):
+    """The connection has ended, which rolls its transaction back."""
+
+
+class Session:
+    """The transactions of one SQLite connection.
+
+    Args:
+        stream: the connection's socket.
+        writer: the writer of this server.
+        read_barrier: returns an event that is set once this server has all earlier commits.
+
+    """
+
+    def __init__(
+        self, stream: socket.socket, writer: Writer, read_barrier: Callable[[], Event]
+    ) -> None:
+        self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
+        self._machine = writer.machine
+        self._view: View | None = None
+        self._turn: Turn | None = None
+        self._depends_on: Batch | None = None
+        """The last batch that the view includes, if that was not committed at the beginning."""
+        self._written = PageMap(self._machine.directory)
+        self._write_error: OSError | None = None
+        self._cached_id: bytes | None = None
+        """The state whose pages SQLite has in its cache, if that is known."""
+        self._likely: deque[int] = deque(maxlen=LIKELY_PAGES_MAX)
+        self._last_read = range(0)
+
+    def run(self) -> None:
+        """Answer requests until the connection ends."""
+        with self._stream, self._stream.makefile("rb") as requests, suppress(_Disconnected):
+            try:
+                while True:
+                    kind, number = REQUEST.unpack(_receive(requests.read, REQUEST.size))
+                    if self._turn is not None:
+                        self._turn.active_at = monotonic()
+                    if kind == Request.WRITE:
+                        self._write(number, _receive(requests.read, PAGE))
+                    elif kind == Request.END:
+                        self._view = None
+                    else:
+                        self._answer(kind, number)
+            finally:
+                self._end_turn()
+
+    def _answer(self, kind: int, number: int) -> None:
+        try:
+            match kind:
+                case Request.READ:
+                    return self._reply(pages=self._read(number))
+                case Request.UPGRADE:
+                    self._upgrade()
+                case Request.SYNC:
+                    self._sync()
+                case Request.RELEASE:
+                    self._release()
+                case _:
+                    return self._begin(kind)
+        except RequestFailed as error:
+            return self._reply(error.code, str(error))
+        except OSError as error:
+            return self._reply(RequestFailed.code, f"The server cannot read its files: {error}")
+        return self._reply()
+
+    def _reply(
+        self,
+        code: int = 0,
+        reason: str = "",
+        *,
+        pages: Mapping[int, bytes] = {},
+        is_cache_valid: bool = False,
+    ) -> None:
+        text, count = reason.encode()[:REASON_BYTES_MAX], self._view.count if self._view else 0
+        header = REPLY.pack(code, count, is_cache_valid, len(pages), len(text))
+        numbers = pack(f"={len(pages)}I", *pages)
+        try:
+            self._stream.sendall(b"".join([header, text, numbers, *pages.values()]))
+        except OSError:
+            raise _Disconnected from None
+
+    def _wait(self, event: Event, reason: str) -> None:
+        """Wait for as long as the connection does. It reports this reason if it gives up."""
+        while not event.wait(WAITING_SECONDS):
+            self._reply(WAITING, reason)
+
+    # Reading.
+
+    def _begin(self, kind: int) -> None:
+        """Fix the state that a transaction sees.
+
+        A writer needs the barrier too. Its commit would be checked, but it may also roll back after
+        it has acted on what it has read.
+        """
+        if kind != Request.BEGIN_STALE_READ:
+            self._wait(self._read_barrier(), "This server cannot reach a majority of the cluster.")
+        if kind == Request.BEGIN_WRITE:
+            self._take_turn()
+            view, self._depends_on = self._writer.newest_view()
+        else:
+            view = self._machine.view()
+        is_cache_valid = view.state_id == self._cached_id
+        with self._machine.lock:
+            numbers = {0} if is_cache_valid else {0, *self._likely}
+            pages = {number: view.read(number) for number in numbers if number < view.count}
+        self._view, self._cached_id = view, view.state_id
+        self._reply(pages=_undamaged(pages), is_cache_valid=is_cache_valid)
+
+    def _valid_view(self) -> View:
+        if self._view is None:
+            raise Conflict("The transaction has read changes that were lost. Repeat it.")
+        return self._view
+
+    def _read(self, number: int) -> dict[int, bytes]:
+        """Return a page. In a scan, return more and more of the following ones with it."""
+        view, last = self._valid_view(), self._last_read
+        is_scan = last.start < number <= last.stop + len(last)
+        size = min(PAGES_MAX, 2 * len(last), view.count - number) if is_scan else 1
+        self._last_read = numbers = range(number, number + max(1, size))
+        if len(numbers) <= 2 and number not in self._likely:
+            self._likely.append(number)
+        deadline = monotonic() + REPAIR_SECONDS_MAX
+        while True:
+            with self._machine.lock:
+                pages = dict(zip(numbers, view.read_many(numbers), strict=True))
+            if self._written:
+                pages |= {each: self._written[each] for each in numbers if each in self._written}
+            if pages[number] != DAMAGED:
+                return _undamaged(pages)
+            if monotonic() > deadline:
+                raise PageDamaged(
+                    f"Page {number + 1} is damaged at this server, and no other server has "
+                    "supplied it yet. Repeat the transaction."
+                )
+            sleep(WAITING_SECONDS)
+
+    # Writing.
+
+    def _take_turn(self) -> None:
+        self._turn = self._writer.request_turn()
+        self._wait(self._turn.granted, "Another transaction is writing.")
+
+    def _end_turn(self) -> None:
+        if self._turn is not None:
+            self._writer.end_turn(self._turn)
+        self._turn, self._write_error = None, None
+        self._written = PageMap(self._machine.directory)
+
+    def _upgrade(self) -> None:
+        """Let a reader write. As in SQLite's WAL mode, that fails if others have written since."""
+        view = self._valid_view()
+        self._writer.check_newest(view)
+        self._take_turn()
+        try:
+            self._writer.check_newest(view)
+        except Conflict:
+            self._end_turn()
+            raise
+
+    def _write(self, number: int, page: bytes) -> None:
+        try:
+            self._written[number] = page
+        except OSError as error:  # a write gets no reply, so the commit reports this
+            self._write_error = error
+
+    def _sync(self) -> None:
+        """Commit the written pages. A rollback syncs too, but with the old change counter."""
+        try:
+            if self._write_error is not None:
+                raise NoRoom(f"The server cannot store the transaction: {self._write_error}")
+            view = self._valid_view()
+            if 0 in self._written:
+                with self._machine.lock:
+                    old, new = view.read(0), self._written[0]
+                if view.count == 0 or old[_CHANGE_COUNTER] != new[_CHANGE_COUNTER]:
+                    self._commit(view, changes_schema=old[_SCHEMA_COOKIE] != new[_SCHEMA_COOKIE])
+        except OutcomeUnknown:
+            self._view = self._depends_on = None
+            raise
+        finally:
+            self._release()
+
+    def _commit(self, view: View, *, changes_schema: bool) -> None:
+        assert self._turn is not None
+        pages, first, self._cached_id = self._written, self._written[0], None
+        if int.from_bytes(first[_PAGE_SIZE]) != PAGE:
+            raise RequestFailed(f"Pages must have {PAGE} bytes. Use `quorum-sqlite import`.")
+        # `Connection.backup` also copies the mark of a file in WAL mode.
+        pages[0] = first[: _JOURNAL_MODE.start] + _ROLLBACK_JOURNAL + first[_JOURNAL_MODE.stop :]
+        count = int.from_bytes(first[_PAGE_COUNT])
+        batch, transaction = self._writer.commit(
+            self._turn, view, pages, count=count, changes_schema=changes_schema
+        )
+        if not self._has_ended(batch):
+            raise OutcomeUnknown("No majority has confirmed the commit, so its outcome is unknown.")
+        if not batch.is_committed:
+            raise Conflict("Another server has written since this transaction began. Repeat it.")
+        self._view = None
+        with self._machine.lock, suppress(OSError):  # the commit must not be reported as failed
+            view.advance(pages, transaction.id, count)
+            self._view = view  # a cursor may still be open
+        self._cached_id = transaction.id if pages[0] == first else None
+
+    def _has_ended(self, batch: Batch) -> bool:
+        began = monotonic()
+        while not batch.ended.wait(WAITING_SECONDS):
+            if monotonic() > max(began, self._writer.progress_at) + COMMIT_SECONDS_MAX:
+                return False
+            self._reply(WAITING)
+        return True
+
+    def _release(self) -> None:
+        """End the turn, and wait until all that the transaction has seen is committed.
+
+        So after an `IntegrityError`, the next read finds the row that has caused it.
+        """
+        self._end_turn()
+        batch, self._depends_on = self._depends_on, None
+        if batch is not None and not (self._has_ended(batch) and batch.is_committed):
+            self._view = None
+            self._valid_view()
+
+
+def _receive(read: Callable[[int], bytes], size: int) -> bytes:
+    with suppress(OSError):
+        if len(data := read(size)) == size:
+            return data
+    raise _Disconnected
+
+
+def _undamaged(pages: dict[int, bytes]) -> dict[int, bytes]:
+    return {number: page for number, page in pages.items() if page != DAMAGED}

@@ -1,0 +1,535 @@
+/* An SQLite extension that turns the directory of a server into a database file.
+ *
+ * It registers a VFS (https://sqlite.org/vfs.html) as the default one. SQLite sees an ordinary file
+ * with a rollback journal, but each lock, read and write is a request to the server's Unix socket.
+ * Where SQLite would sync the file, the server commits the pages through Raft. All other files stay
+ * with the native VFS. `protocol.py` describes the requests, and `session.py` answers them.
+ *
+ * This is C so that no Python code runs inside SQLite. There it would swallow the exceptions of
+ * signal handlers, and wait for the GIL while it holds the mutex of a connection.
+ */
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "sqlite_abi.h"
+
+#define SOCKET_NAME "sqlite-1.socket"
+
+enum { BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END };
+enum {
+    WAITING = -1, /* the code of a reply that only says that the server is still at work */
+    PAGE = 4096,
+    PAGES_MAX = 64, /* in one reply, and in the buffer of a transaction */
+    REASON_BYTES = 512,
+    PATH_BYTES = 4096,
+    MEMORY_BYTES = 64 << 10, /* a journal keeps so much in memory, and the rest in a file */
+    GRACE_MS = 3000,         /* covers an election; the connection's own timeout begins after it */
+    SILENCE_MS = 30000,      /* after so long without a reply, the server counts as dead */
+    RECONNECT_MS = 50,
+};
+
+typedef struct { uint32_t kind, number; } Request;
+typedef struct { int32_t code; uint32_t count, is_cache_valid, pages, reason_bytes; } Reply;
+
+static sqlite3_vfs *native, replicated;
+static char *_Atomic fallback_directory; /* for temporary files, if the system has no place */
+
+/* The database file of one connection. */
+
+typedef struct {
+    sqlite3_file file;
+    const char *path;
+    void *connection;
+    void **busy_handler; /* a function of SQLite, and its argument */
+    int socket;          /* -1 without a connection; closing it rolls the transaction back */
+    pid_t process;
+    int reads_stale, lock, has_turn, has_failed, is_cache_valid;
+    uint32_t count; /* of pages */
+    char reason[REASON_BYTES];      /* of the last error */
+    char waiting_for[REASON_BYTES]; /* becomes the reason if the connection gives up */
+    /* The pages that this transaction has received, each at its number modulo PAGES_MAX. */
+    int64_t numbers[PAGES_MAX];
+    char (*pages)[PAGE];
+    /* Written pages that go out together with the next request. */
+    size_t unsent_bytes;
+    char *unsent;
+} Database;
+
+enum { UNSENT_BYTES_MAX = 16 * (sizeof(Request) + PAGE) };
+
+static int64_t now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+static void disconnect(Database *db) {
+    if (db->socket >= 0) close(db->socket);
+    db->socket = -1;
+    db->unsent_bytes = 0;
+}
+
+static int lose_server(Database *db, int code) {
+    const char *outcome = code == SQLITE_IOERR_FSYNC ? "The outcome of the commit is unknown"
+                                                     : "The transaction has changed nothing";
+    snprintf(db->reason, REASON_BYTES,
+             "The server of %.300s is not running, or does not answer. %s.", db->path, outcome);
+    disconnect(db);
+    return code;
+}
+
+static int connect_to_server(Database *db) {
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    struct timeval limit = {.tv_sec = SILENCE_MS / 1000};
+    int folder = -1, size = sizeof address.sun_path;
+    if (snprintf(address.sun_path, size, "%s/state/" SOCKET_NAME, db->path) >= size) {
+        folder = open(db->path, O_RDONLY | O_CLOEXEC); /* gives the path a short name on Linux */
+        snprintf(address.sun_path, size, "/proc/self/fd/%d/state/" SOCKET_NAME, folder);
+    }
+    db->socket = socket(AF_UNIX, SOCK_STREAM, 0);
+    db->process = getpid();
+    fcntl(db->socket, F_SETFD, FD_CLOEXEC);
+    setsockopt(db->socket, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
+    if (connect(db->socket, (struct sockaddr *)&address, sizeof address)) disconnect(db);
+    if (folder >= 0) close(folder);
+    return db->socket >= 0;
+}
+
+/* Return whether the socket has data, or has ended, within this time. Signals do not extend it. */
+static int is_readable(int socket, int64_t milliseconds) {
+    struct pollfd wanted = {.fd = socket, .events = POLLIN};
+    for (int64_t deadline = now_ms() + milliseconds;; milliseconds = deadline - now_ms()) {
+        int ready = poll(&wanted, 1, milliseconds > 0 ? (int)milliseconds : 0);
+        if (ready >= 0 || errno != EINTR) return ready > 0;
+    }
+}
+
+static int receive(Database *db, void *buffer, size_t size) {
+    for (size_t done = 0; done < size;) {
+        ssize_t count = recv(db->socket, (char *)buffer + done, size - done, MSG_DONTWAIT);
+        if (count > 0) done += count;
+        else if (count == 0 || errno != EAGAIN || !is_readable(db->socket, SILENCE_MS)) return 0;
+    }
+    return 1;
+}
+
+static int flush(Database *db) {
+    for (size_t done = 0; done < db->unsent_bytes;) {
+        ssize_t count = send(db->socket, db->unsent + done, db->unsent_bytes - done, MSG_NOSIGNAL);
+        if (count >= 0) done += count;
+        else if (errno != EINTR) return 0;
+    }
+    db->unsent_bytes = 0;
+    return 1;
+}
+
+/* Send a request. One with a page waits for the next request, as long as there is room. */
+static int send_request(Database *db, uint32_t kind, uint32_t number, const void *page) {
+    Request request = {kind, number};
+    memcpy(db->unsent + db->unsent_bytes, &request, sizeof request);
+    db->unsent_bytes += sizeof request;
+    if (!page) return flush(db);
+    memcpy(db->unsent + db->unsent_bytes, page, PAGE);
+    db->unsent_bytes += PAGE;
+    return db->unsent_bytes < UNSENT_BYTES_MAX || flush(db);
+}
+
+static int receive_reply(Database *db, Reply *reply) {
+    uint32_t numbers[PAGES_MAX];
+    if (!receive(db, reply, sizeof *reply)) return 0;
+    if (reply->pages > PAGES_MAX || reply->reason_bytes >= REASON_BYTES) return 0;
+    if (reply->reason_bytes) {
+        char *text = reply->code == WAITING ? db->waiting_for : db->reason;
+        memset(text, 0, REASON_BYTES);
+        if (!receive(db, text, reply->reason_bytes)) return 0;
+    }
+    if (!receive(db, numbers, reply->pages * sizeof *numbers)) return 0;
+    for (uint32_t each = 0; each < reply->pages; each++) {
+        uint32_t slot = numbers[each] % PAGES_MAX;
+        db->numbers[slot] = -1;
+        if (!receive(db, db->pages[slot], PAGE)) return 0;
+        db->numbers[slot] = numbers[each];
+    }
+    return 1;
+}
+
+/* Make a request within a transaction, and return its result code. */
+static int call(Database *db, uint32_t kind, uint32_t number) {
+    Reply reply;
+    if (db->socket < 0) return SQLITE_IOERR_ACCESS; /* the reason is that of the first failure */
+    if (!send_request(db, kind, number, NULL)) return lose_server(db, SQLITE_IOERR_ACCESS);
+    do {
+        if (!receive_reply(db, &reply))
+            return lose_server(db, kind == SYNC ? SQLITE_IOERR_FSYNC : SQLITE_IOERR_ACCESS);
+    } while (reply.code == WAITING);
+    return reply.code;
+}
+
+/* Waiting for a lock. SQLite's busy handler knows the connection's timeout, and sleeps through this
+ * VFS. A reply ends that sleep, so a writer keeps its place in the queue, and wastes no turn. */
+
+static _Thread_local int awaited_socket = -1;
+
+static int sleep_or_wake(sqlite3_vfs *vfs, int microseconds) {
+    if (awaited_socket < 0) return native->sleep(native, microseconds);
+    is_readable(awaited_socket, microseconds / 1000);
+    return microseconds;
+}
+
+/* Wait a little for the server. Return 0 once the grace and the connection's timeout are over. */
+static int keep_waiting(Database *db, int64_t began) {
+    int64_t grace = began + GRACE_MS - now_ms();
+    if (grace > 0) {
+        is_readable(db->socket, db->socket < 0 ? RECONNECT_MS : grace);
+        return 1;
+    }
+    awaited_socket = db->socket;
+    int goes_on = db->busy_handler && ((int (*)(void *))db->busy_handler[0])(db->busy_handler[1]);
+    awaited_socket = -1;
+    return goes_on;
+}
+
+/* Ask for a lock. Return an I/O error if the server is gone, and SQLITE_BUSY after the timeout. */
+static int request_lock(Database *db, uint32_t kind, int64_t began, Reply *reply) {
+    if (!send_request(db, kind, 0, NULL)) return lose_server(db, SQLITE_IOERR_ACCESS);
+    int has_heard = 0;
+    while (keep_waiting(db, began)) {
+        while (is_readable(db->socket, 0)) {
+            if (!receive_reply(db, reply)) return lose_server(db, SQLITE_IOERR_ACCESS);
+            if (reply->code != WAITING) return reply->code;
+            has_heard = 1;
+        }
+    }
+    if (!has_heard) return lose_server(db, SQLITE_BUSY);
+    strcpy(db->reason, db->waiting_for);
+    disconnect(db);
+    return SQLITE_BUSY;
+}
+
+/* SQLite takes a shared lock before each write. A writer must wait for its turn first, and not
+ * read a state that is outdated when the turn comes. So look at the statement that asks. */
+static int will_write(Database *db) {
+    for (void *each = NULL; (each = sqlite3.next_stmt(db->connection, each));)
+        if (sqlite3.stmt_busy(each) && !sqlite3.stmt_readonly(each)) return 1;
+    return 0;
+}
+
+static int begin(Database *db) {
+    uint32_t kind = will_write(db) ? BEGIN_WRITE : db->reads_stale ? BEGIN_STALE_READ : BEGIN_READ;
+    int64_t began = now_ms();
+    Reply reply;
+    int code;
+    if (db->process != getpid()) disconnect(db); /* after a fork, the socket is the parent's */
+    do { /* a server that restarts is no error */
+        memset(db->numbers, -1, sizeof db->numbers);
+        if (db->socket >= 0 || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
+        else code = lose_server(db, SQLITE_IOERR_ACCESS);
+    } while (db->socket < 0 && code == SQLITE_IOERR_ACCESS && keep_waiting(db, began));
+    if (code != SQLITE_OK) return code == SQLITE_IOERR_ACCESS ? SQLITE_BUSY : code;
+    db->count = reply.count;
+    db->is_cache_valid &= reply.is_cache_valid;
+    db->has_turn = kind == BEGIN_WRITE;
+    return SQLITE_OK;
+}
+
+/* End the turn with SYNC, which commits, or with RELEASE. Both check what the writer has read. */
+static int end_turn(Database *db, uint32_t kind) {
+    if (!db->has_turn) return SQLITE_OK;
+    db->has_turn = 0;
+    int code = call(db, kind, 0);
+    db->has_failed = code != SQLITE_OK;
+    return code;
+}
+
+static int database_lock(sqlite3_file *file, int level) {
+    Database *db = (Database *)file;
+    Reply reply;
+    int code = SQLITE_OK;
+    if (level <= db->lock) return SQLITE_OK;
+    if (level == SQLITE_LOCK_SHARED) {
+        code = begin(db);
+    } else if (db->lock == SQLITE_LOCK_SHARED && !db->has_turn) {
+        if (db->socket < 0) return SQLITE_IOERR_ACCESS;
+        code = request_lock(db, UPGRADE, now_ms(), &reply);
+        db->has_turn = code == SQLITE_OK;
+    }
+    if (code == SQLITE_OK) db->lock = level;
+    return code;
+}
+
+static int database_unlock(sqlite3_file *file, int level) {
+    Database *db = (Database *)file;
+    if (db->process != getpid()) disconnect(db);
+    end_turn(db, RELEASE);
+    if (level == SQLITE_LOCK_NONE && db->lock != level && !send_request(db, END, 0, NULL))
+        disconnect(db);
+    db->lock = level;
+    db->has_failed = 0;
+    return SQLITE_OK;
+}
+
+static int database_read(sqlite3_file *file, void *buffer, int size, int64_t offset) {
+    Database *db = (Database *)file;
+    uint32_t number = offset / PAGE, slot = number % PAGES_MAX;
+    int code = SQLITE_OK;
+    if (offset == 24 && size == 16 && !db->is_cache_valid) {
+        /* SQLite keeps its cache if this change counter is the same as before. But a commit that
+         * was lost has had the same counter as the one that took its place. */
+        memset(buffer, 0xFE, size);
+        db->is_cache_valid = 1;
+        return SQLITE_OK;
+    }
+    if (db->lock == SQLITE_LOCK_NONE || number >= db->count) {
+        memset(buffer, 0, size);
+        return SQLITE_IOERR_SHORT_READ;
+    }
+    if (offset % PAGE + size > PAGE) return SQLITE_IOERR_ACCESS;
+    /* A writer has reserved the file by now. So this statement writes to another database. */
+    if (db->lock == SQLITE_LOCK_SHARED && number > 0) code = end_turn(db, RELEASE);
+    if (code == SQLITE_OK && db->numbers[slot] != number) code = call(db, READ, number);
+    if (code == SQLITE_OK) memcpy(buffer, db->pages[slot] + offset % PAGE, size);
+    return code;
+}
+
+static int database_write(sqlite3_file *file, const void *page, int size, int64_t offset) {
+    Database *db = (Database *)file;
+    uint32_t number = offset / PAGE;
+    if (size != PAGE || offset % PAGE) {
+        strcpy(db->reason, "The pages of a replicated database have 4096 bytes.");
+        return SQLITE_IOERR_ACCESS;
+    }
+    if (db->socket < 0) return SQLITE_IOERR_ACCESS;
+    if (db->numbers[number % PAGES_MAX] == number) db->numbers[number % PAGES_MAX] = -1;
+    if (number >= db->count) db->count = number + 1;
+    /* SQLite undoes a failed commit, although that has left no trace. */
+    if (!db->has_turn) return db->has_failed ? SQLITE_OK : SQLITE_IOERR_ACCESS;
+    return send_request(db, WRITE, number, page) ? SQLITE_OK : lose_server(db, SQLITE_IOERR_ACCESS);
+}
+
+static int database_truncate(sqlite3_file *file, int64_t size) {
+    ((Database *)file)->count = size / PAGE; /* the server reads the size from the first page */
+    return SQLITE_OK;
+}
+
+static int database_size(sqlite3_file *file, int64_t *size) {
+    *size = (int64_t)((Database *)file)->count * PAGE;
+    return SQLITE_OK;
+}
+
+/* Answer `PRAGMA quorum_error`, and keep the settings that this VFS depends on. */
+static int pragma(Database *db, char **words) {
+    const char *name = words[1], *value = words[2], *answer = NULL;
+    if (!strcasecmp(name, "quorum_error")) answer = db->reason;
+    if (value && !strcasecmp(name, "journal_mode")) answer = "delete";
+    if (value && !strcasecmp(name, "locking_mode")) answer = "normal";
+    if (value && !strcasecmp(name, "page_size")) answer = "4096";
+    if (!answer) return SQLITE_NOTFOUND;
+    words[0] = sqlite3.mprintf("%s", answer);
+    return SQLITE_OK;
+}
+
+static int database_control(sqlite3_file *file, int operation, void *argument) {
+    Database *db = (Database *)file;
+    switch (operation) {
+    case SQLITE_FCNTL_SYNC: return end_turn(db, SYNC); /* also with `synchronous = OFF` */
+    case SQLITE_FCNTL_COMMIT_PHASETWO: return end_turn(db, RELEASE); /* a commit without changes */
+    case SQLITE_FCNTL_PRAGMA: return pragma(db, argument);
+    case SQLITE_FCNTL_BUSYHANDLER: db->busy_handler = argument; return SQLITE_OK;
+    case SQLITE_FCNTL_PDB: db->connection = *(void **)argument; return SQLITE_OK;
+    default: return SQLITE_NOTFOUND;
+    }
+}
+
+static int database_close(sqlite3_file *file) {
+    Database *db = (Database *)file;
+    disconnect(db);
+    free(db->pages);
+    free(db->unsent);
+    return SQLITE_OK;
+}
+
+static int do_nothing(sqlite3_file *file, int argument) { return SQLITE_OK; }
+static int is_never_reserved(sqlite3_file *file, int *answer) { return *answer = 0; }
+static int sector_size(sqlite3_file *file) { return 512; }
+static int no_characteristics(sqlite3_file *file) { return 0; }
+
+static const sqlite3_io_methods database_methods = {
+    1, database_close, database_read, database_write, database_truncate, do_nothing, database_size,
+    database_lock, database_unlock, is_never_reserved, database_control, sector_size,
+    no_characteristics,
+};
+
+static int open_database(Database *db, const char *path) {
+    *db = (Database){.path = path, .socket = -1};
+    db->reads_stale = sqlite3.uri_boolean(path, "stale", 0);
+    db->pages = malloc(PAGES_MAX * PAGE);
+    db->unsent = malloc(UNSENT_BYTES_MAX + sizeof(Request));
+    if (!db->pages || !db->unsent) {
+        database_close(&db->file);
+        return SQLITE_NOMEM;
+    }
+    if (!fallback_directory) fallback_directory = strdup(path);
+    db->file.methods = &database_methods;
+    return SQLITE_OK;
+}
+
+/* Journals. They serve only for a rollback, and need not survive a crash, because the server gets
+ * all of a transaction or nothing. A large one continues in a file without a name. */
+
+typedef struct {
+    sqlite3_file file;
+    char *directory, *memory;
+    int descriptor;
+    int64_t size;
+} Journal;
+
+/* Return how many bytes of a range lie before this limit. */
+static int bytes_before(int64_t limit, int size, int64_t offset) {
+    return offset >= limit ? 0 : offset + size > limit ? limit - offset : size;
+}
+
+static int journal_read(sqlite3_file *file, void *buffer, int size, int64_t offset) {
+    Journal *journal = (Journal *)file;
+    int found = bytes_before(journal->size, size, offset);
+    int first = bytes_before(MEMORY_BYTES, found, offset), rest = found - first;
+    memset(buffer, 0, size);
+    if (first) memcpy(buffer, journal->memory + offset, first);
+    if (rest && pread(journal->descriptor, (char *)buffer + first, rest, offset + first) != rest)
+        return SQLITE_IOERR_ACCESS;
+    return found < size ? SQLITE_IOERR_SHORT_READ : SQLITE_OK;
+}
+
+static int journal_write(sqlite3_file *file, const void *data, int size, int64_t offset) {
+    Journal *journal = (Journal *)file;
+    int first = bytes_before(MEMORY_BYTES, size, offset), rest = size - first;
+    if (first) memcpy(journal->memory + offset, data, first);
+    if (rest && journal->descriptor < 0) {
+        char path[PATH_BYTES];
+        snprintf(path, sizeof path, "%s/state/journal-XXXXXX", journal->directory);
+        if ((journal->descriptor = mkostemp(path, O_CLOEXEC)) >= 0) unlink(path);
+    }
+    if (rest && pwrite(journal->descriptor, (char *)data + first, rest, offset + first) != rest)
+        return SQLITE_FULL;
+    if (offset + size > journal->size) journal->size = offset + size;
+    return SQLITE_OK;
+}
+
+static int journal_truncate(sqlite3_file *file, int64_t size) {
+    if (size < ((Journal *)file)->size) ((Journal *)file)->size = size;
+    return SQLITE_OK;
+}
+
+static int journal_size(sqlite3_file *file, int64_t *size) {
+    *size = ((Journal *)file)->size;
+    return SQLITE_OK;
+}
+
+static int journal_control(sqlite3_file *file, int operation, void *argument) {
+    return SQLITE_NOTFOUND;
+}
+
+static int journal_close(sqlite3_file *file) {
+    Journal *journal = (Journal *)file;
+    if (journal->descriptor >= 0) close(journal->descriptor);
+    free(journal->directory);
+    free(journal->memory);
+    return SQLITE_OK;
+}
+
+static const sqlite3_io_methods journal_methods = {
+    1, journal_close, journal_read, journal_write, journal_truncate, do_nothing, journal_size,
+    do_nothing, do_nothing, is_never_reserved, journal_control, sector_size, no_characteristics,
+};
+
+static int open_journal(Journal *journal, const char *directory, size_t length) {
+    *journal = (Journal){.descriptor = -1};
+    journal->directory = strndup(directory, length);
+    journal->memory = calloc(1, MEMORY_BYTES);
+    if (!journal->directory || !journal->memory) {
+        journal_close(&journal->file);
+        return SQLITE_NOMEM;
+    }
+    journal->file.methods = &journal_methods;
+    return SQLITE_OK;
+}
+
+/* The VFS. */
+
+/* If this name is a server's directory followed by the suffix, return the directory's length. */
+static size_t directory_length(const char *name, const char *suffix) {
+    char path[PATH_BYTES];
+    struct stat status;
+    int length = name ? (int)strlen(name) - (int)strlen(suffix) : 0;
+    if (length <= 0 || strcmp(name + length, suffix)) return 0;
+    snprintf(path, sizeof path, "%.*s/state/" SOCKET_NAME, length, name);
+    return stat(path, &status) ? 0 : length;
+}
+
+static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int flags,
+                     int *result) {
+    size_t length;
+    if (result) *result = flags;
+    if (flags & SQLITE_OPEN_MAIN_DB && directory_length(name, ""))
+        return open_database((Database *)file, name);
+    if (flags & SQLITE_OPEN_MAIN_JOURNAL && (length = directory_length(name, "-journal")))
+        return open_journal((Journal *)file, name, length);
+    int code = native->open(native, name, file, flags, result);
+    if (code == SQLITE_OK || name || !fallback_directory) return code;
+    /* This is a temporary file, for example of a large sort, and the root is read-only. */
+    return open_journal((Journal *)file, fallback_directory, strlen(fallback_directory));
+}
+
+static int delete_file(sqlite3_vfs *vfs, const char *name, int sync) {
+    return directory_length(name, "-journal") ? SQLITE_OK : native->delete(native, name, sync);
+}
+
+/* Files that an ordinary database of the same name has left behind must not be played back. */
+static int access_file(sqlite3_vfs *vfs, const char *name, int flags, int *answer) {
+    int code = native->access(native, name, flags, answer);
+    if (*answer && (directory_length(name, "-journal") || directory_length(name, "-wal")))
+        *answer = 0;
+    return code;
+}
+
+static int register_vfs(void) {
+    if (native) return SQLITE_OK;
+    native = sqlite3.vfs_find(NULL);
+    replicated = *native;
+    if (replicated.version > 3) replicated.version = 3;
+    if (replicated.file_bytes < (int)sizeof(Database)) replicated.file_bytes = sizeof(Database);
+    replicated.name = "quorum";
+    replicated.open = open_file;
+    replicated.delete = delete_file;
+    replicated.access = access_file;
+    replicated.sleep = sleep_or_wake;
+    return sqlite3.vfs_register(&replicated, 1);
+}
+
+/* SQLite calls this from `load_extension`, with a table of its functions. */
+int sqlite3_extension_init(void *connection, char **error, void **functions) {
+#define FROM_TABLE(name, position) *(void **)&sqlite3.name = functions[position];
+    SQLITE_FUNCTIONS(FROM_TABLE)
+    int code = register_vfs();
+    return code == SQLITE_OK ? SQLITE_OK_LOAD_PERMANENTLY : code;
+}
+
+/* A Python that cannot load extensions calls this, with the `dlopen` handle of its SQLite. */
+int quorum_register(void *library) {
+#define FROM_LIBRARY(name, position) \
+    if (!(*(void **)&sqlite3.name = dlsym(library, "sqlite3_" #name))) return SQLITE_NOTFOUND;
+    SQLITE_FUNCTIONS(FROM_LIBRARY)
+    return register_vfs();
+}

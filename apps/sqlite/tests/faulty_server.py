@@ -1,0 +1,84 @@
+"""The command `quorum-sqlite`, after a list of the functions here that are to disturb it."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import deque
+from pathlib import Path
+from threading import Event
+
+from quorum_sqlite import cli, pages, server, session
+from quorum_sqlite.machine import PageMachine
+from quorum_sqlite.writer import Writer
+
+patch = setattr
+
+
+def short_waits() -> None:
+    patch(session, "COMMIT_SECONDS_MAX", 2)
+
+
+def late_entries() -> None:
+    """Send old entries again, as a slow network may deliver them."""
+    send, sent = Writer.send, deque[bytes](maxlen=5)
+
+    def send_twice(writer, propose):
+        def propose_twice(entry):
+            sent.append(entry)
+            if len(sent) == sent.maxlen:
+                propose(sent[0])
+                sent.clear()
+            return propose(entry)
+
+        send(writer, propose_twice)
+
+    patch(Writer, "send", send_twice)
+
+
+def power_cuts() -> None:
+    """Once the file `power-cut` is beside the directory, lose the next writes before their sync."""
+    write = pages.PageFile.write
+    patch(pages.PageFile, "RECENT_PAGES_MAX", 3)
+
+    def tear(file, changed, count):
+        switch = file.path.parents[2] / "power-cut"
+        if not switch.exists():
+            return write(file, changed, count)
+        switch.unlink()
+        write(file, ((number, os.urandom(len(page))) for number, page in changed), count)
+        return os._exit(9)
+
+    patch(pages.PageFile, "write", tear)
+
+
+def full_disk() -> None:
+    """While the file `full` is beside the directory, no page can be written to any file."""
+    write_all = pages._write_all
+    (directory,) = (word.partition("=")[2] for word in sys.argv if word.startswith("--data-dir="))
+
+    def fail(descriptor, data, offset):
+        if Path(directory).with_name("full").exists():
+            raise OSError(28, "No space left on device")
+        write_all(descriptor, data, offset)
+
+    patch(pages, "_write_all", fail)
+
+
+# Broken rules, which the tests must detect.
+
+
+def write_on_any_state() -> None:
+    patch(PageMachine, "_is_present", lambda *_: True)
+
+
+def read_without_barrier() -> None:
+    passed = Event()
+    passed.set()
+    patch(server._ReadBarriers, "request", lambda _: passed)
+
+
+if __name__ == "__main__":
+    for fault in sys.argv[1].split():
+        globals()[fault]()
+    raise SystemExit(cli.main(sys.argv[2:]))

@@ -1,0 +1,193 @@
+"""What an application sees of its connections, beyond the results of single statements."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from importlib.util import find_spec
+
+import pytest
+
+from apps.sqlite.tests.cluster import NAMES, OTHER_SQLITE, reason, rows_of, run_python
+from quorum_sqlite import cli
+
+pytestmark = pytest.mark.long
+
+WRITE = """
+import sqlite3, sys, quorum_sqlite
+with sqlite3.connect(sys.argv[1], timeout=120) as db:
+    db.execute("INSERT INTO t VALUES (?)", (sqlite3.sqlite_version,))
+"""
+
+
+@pytest.fixture
+def db(cluster):
+    db = cluster.connect("ann")
+    db.execute("CREATE TABLE t (a)")
+    return db
+
+
+def values(db):
+    return [value for (value,) in db.execute("SELECT a FROM t")]
+
+
+@pytest.mark.skipif(not find_spec("pysqlite3"), reason="it has no wheel for this system")
+def test_a_python_whose_sqlite_cannot_be_looked_up_works(cluster, db):
+    """As in the Pythons of uv, only a loadable extension reaches that SQLite."""
+    without_ctypes = "import ctypes; ctypes.CDLL = None\n"
+    run_python(OTHER_SQLITE + without_ctypes + WRITE, cluster.path("bob"))
+    assert len(values(db)) == 1
+
+
+def test_a_python_in_which_nothing_works_gets_advice():
+    """It can neither load extensions, nor does it show the functions of its SQLite."""
+    code = "import sys, _sqlite3, _ctypes; _sqlite3.__file__ = _ctypes.__file__\n"
+    code += "import sqlite3; sqlite3.connect = lambda _: open('/dev/null')\n"
+    code += "try: import quorum_sqlite\nexcept ImportError as error: print(error)"
+    assert "use a Python whose `sqlite3` can load extensions" in run_python(code)
+
+
+def test_other_databases_are_not_affected(cluster, db, tmp_path):
+    """They keep WAL mode, and can be attached in both directions. A directory is no database."""
+    with closing(sqlite3.connect(tmp_path / "plain", isolation_level=None, timeout=120)) as plain:
+        assert plain.execute("PRAGMA journal_mode = WAL").fetchone() == ("wal",)
+        db.execute("INSERT INTO t VALUES (1)")
+        plain.execute("ATTACH ? AS cluster", (str(cluster.path("bob")),))
+        plain.executescript("BEGIN; CREATE TABLE copy AS SELECT * FROM t")
+        db.execute("INSERT INTO t VALUES (2)")  # the open transaction there only reads ours
+        plain.commit()
+        plain.execute("INSERT INTO t SELECT a + 2 FROM copy")
+    assert values(db) == [1, 2, 3]
+    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+        sqlite3.connect(tmp_path)
+
+
+def test_writers_of_all_servers_are_serialized(cluster, db):
+    """No increment is lost, and none fails because of another."""
+
+    def add(db):
+        for _ in range(15):
+            db.execute("BEGIN IMMEDIATE")
+            db.execute("UPDATE t SET a = ?", (values(db)[0] + 1,))
+            db.commit()
+
+    db.execute("INSERT INTO t VALUES (0)")
+    with ThreadPoolExecutor(9) as pool:
+        list(pool.map(add, [cluster.connect(name, check_same_thread=False) for name in NAMES * 3]))
+    assert values(db) == [135]
+
+
+def test_threads_can_share_a_connection(cluster, db):
+    """One waits for it with the GIL, while the other waits for the server."""
+    shared = cluster.connect("bob", check_same_thread=False, cached_statements=0)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda n: shared.execute("INSERT INTO t VALUES (?)", (n,)), range(40)))
+    assert sorted(values(db)) == list(range(40))
+
+
+def test_a_reader_keeps_its_state_and_cannot_write_on_it(cluster, db):
+    """It delays nobody, even if the database shrinks. Its write would lose an update."""
+    db.execute("INSERT INTO t VALUES (zeroblob(3000000))")
+    reader = cluster.connect("bob")
+    reader.executescript("BEGIN; SELECT count(*) FROM sqlite_master")
+    cluster.connect("bob").executescript("DELETE FROM t; VACUUM")
+
+    assert values(reader) == [bytes(3_000_000)]
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        reader.execute("INSERT INTO t VALUES (1)")
+    assert "has written since" in reason(reader)
+
+
+def test_an_open_cursor_survives_the_commits_of_its_connection(db):
+    """A loop over a query commits for each row."""
+    db.executescript("CREATE TABLE u (a); INSERT INTO t VALUES (1), (2), (3); PRAGMA cache_size=1")
+    for (value,) in db.execute("SELECT a FROM t"):
+        db.execute("INSERT INTO u VALUES (zeroblob(?))", (value * 100_000,))
+    assert db.execute("SELECT sum(length(a)) FROM u").fetchone() == (600_000,)
+
+
+def test_a_writer_waits_for_its_timeout_and_a_dead_one_for_nothing(cluster, db):
+    """The idle timeout of these servers is too long to help."""
+    code = "import sqlite3, sys, quorum_sqlite\ndb = sqlite3.connect(sys.argv[1], timeout=120)\n"
+    code += "db.execute('INSERT INTO t VALUES (1)'); print(flush=True); input()"
+    command = [sys.executable, "-c", code, str(cluster.path("ann"))]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+        worker.stdout.readline()
+        impatient = cluster.connect("ann", timeout=0.1)
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            impatient.execute("INSERT INTO t VALUES (2)")
+        assert reason(impatient)
+        worker.kill()
+    cluster.connect("ann", timeout=60).execute("INSERT INTO t VALUES (3)")
+    assert values(db) == [3]
+
+
+def test_a_forked_worker_can_use_the_connection_of_its_parent(cluster, db):
+    """That happens with gunicorn's `--preload`."""
+    code = WRITE + "import os\nchild = os.fork()\nfor _ in range(10):\n"
+    code += "    with db: db.execute('INSERT INTO t VALUES (0)')\nif child: os.wait()"
+    run_python(code, cluster.path("bob"))
+    assert len(values(db)) == 21
+
+
+def test_no_exception_of_a_signal_handler_is_swallowed(db):
+    """Each of many signals arrives during a statement, and is raised as it is."""
+    before = signal.signal(signal.SIGALRM, signal.default_int_handler)
+    try:
+        for number in range(1, 40):
+            with pytest.raises(KeyboardInterrupt):  # noqa: PT012
+                signal.setitimer(signal.ITIMER_REAL, number / 5000)
+                for _ in range(1000):
+                    db.execute("INSERT INTO t VALUES (1)")
+    finally:
+        signal.signal(signal.SIGALRM, before)
+    assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
+def test_a_read_only_root_is_enough(cluster, db):
+    """Only the server's directory is writable, and it takes journals, sorts and `VACUUM`."""
+    directory = cluster.path("bob")
+    mounts = f"mount --bind {directory} {directory} && mount -o remount,bind,ro /"
+    isolated = ["unshare", "--map-root-user", "--mount", "sh", "-c", mounts + ' && exec "$@"', "-"]
+    if sys.platform != "linux" or subprocess.run([*isolated, "true"], check=False).returncode:
+        pytest.skip("it needs a mount namespace")
+    code = WRITE + (
+        "db.executescript('''PRAGMA cache_size = 5; WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 "
+        "FROM n LIMIT 300) INSERT INTO t SELECT randomblob(10000) FROM n; "
+        "CREATE INDEX i ON t (a); VACUUM''')"
+    )
+    subprocess.run([*isolated, sys.executable, "-c", code, directory], cwd="/", check=True)
+    assert len(values(db)) == 301
+
+
+@pytest.mark.parametrize("page_size", [1024, 4096, 16384])
+def test_an_ordinary_file_moves_in_and_out(cluster, tmp_path, page_size, capsys):
+    """It may be in WAL mode, with any size of pages. Neither command overwrites data unasked."""
+    original, exported = tmp_path / "in.sqlite", tmp_path / "out.sqlite"
+    with closing(sqlite3.connect(original)) as plain:
+        plain.executescript(
+            f"PRAGMA page_size = {page_size}; PRAGMA journal_mode = WAL; PRAGMA user_version = 7;"
+            "CREATE TABLE t (a); INSERT INTO t VALUES (randomblob(700000)), ('pear')"
+        )
+        importing = ["import", str(original), str(cluster.path("ann"))]
+        exporting = ["export", str(cluster.path("bob")), str(exported)]
+        assert [cli.main(each) for each in (importing, importing, exporting, exporting)] == [
+            0,
+            1,
+            0,
+            1,
+        ]
+        assert "--replace" in capsys.readouterr().err
+        assert cli.main([*importing, "--replace"]) == 0
+
+        with closing(sqlite3.connect(exported)) as copy:
+            assert rows_of(copy) == rows_of(plain)
+            assert copy.execute("PRAGMA user_version").fetchone() == (7,)
+    cluster.connect("cem").execute("INSERT INTO t VALUES (1)")
+    cluster.assert_equal()
+    assert not os.path.lexists(f"{cluster.path('ann')}-journal")

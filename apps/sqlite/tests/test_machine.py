@@ -1,0 +1,175 @@
+"""The state machine alone: its one rule, its files, and its bounded memory."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tracemalloc
+from itertools import count
+
+import cbor2
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorum import Entries, StorageError, UnsupportedFormat
+from quorum_sqlite import machine as machine_module
+from quorum_sqlite import pages
+from quorum_sqlite.machine import PageMachine, Step
+from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, differences, patched
+from quorum_sqlite.protocol import PAGE
+
+INDEXES = count(1)
+
+
+def opened(directory) -> PageMachine:
+    directory.mkdir(exist_ok=True)
+    machine = PageMachine()
+    machine.open(directory)
+    return machine
+
+
+def apply(machine, *step) -> None:
+    machine.apply(Entries(next(INDEXES), (1,), (0,), b"\0", (cbor2.dumps(["ann", [step]]),)))
+
+
+def write(machine, base, id, texts, *, count=3, part=0, parts=1) -> None:
+    """Put a text at the start of each of these pages."""
+    changes = {number: [(0, text)] for number, text in texts.items()}
+    apply(machine, Step.WRITE, base, id, count, part, parts, changes)
+
+
+def content(view) -> list[bytes]:
+    return [page.rstrip(b"\0") for page in view.read_many(range(view.count))]
+
+
+@given(st.lists(st.tuples(st.integers(0, PAGE - 1), st.integers(0, 255))), st.booleans())
+def test_the_differences_of_two_pages_turn_one_into_the_other(changes, is_new):
+    """That holds at the borders of blocks and of the page, too."""
+    old = ZEROS if is_new else bytes(range(256)) * 16
+    new = bytearray(old)
+    for offset, byte in changes:
+        new[offset] = byte
+    assert patched(old, differences(old, bytes(new))) == new
+
+
+def test_a_write_is_applied_only_to_the_state_on_which_it_was_made(tmp_path):
+    """So a conflicting write and a late repetition change nothing."""
+    machine = opened(tmp_path)
+    write(machine, b"", b"1", {0: b"a"})
+    write(machine, b"", b"other", {1: b"x"})
+    write(machine, b"1", b"2", {0: b"b"})
+    write(machine, b"", b"1", {0: b"a"})
+    assert content(machine.view()) == [b"b", b"", b""]
+    assert machine.state.last_writes == {"ann": b"2"}
+
+
+@pytest.mark.parametrize("way", ["restart", "snapshot"])
+def test_a_write_in_parts_is_atomic(tmp_path, way):
+    """Its first parts are invisible, but are in checkpoints and snapshots."""
+    first = opened(tmp_path / "a")
+    for part in (0, 2, 1, 0, 1):  # some are early, and some are repeated
+        write(first, b"", b"1", {part: b"part"}, part=part, parts=3)
+    first.sync(5)
+    second = opened(tmp_path / ("a" if way == "restart" else "b"))
+    if way == "snapshot":
+        second.restore(b"".join(first.snapshot()))
+    assert content(second.view()) == []
+    write(second, b"", b"1", {2: b"part"}, part=2, parts=3)
+    assert content(second.view()) == [b"part"] * 3
+
+
+def test_a_view_keeps_its_pages(tmp_path):
+    """The file is changed, cut, grown and replaced under it."""
+    machine = opened(tmp_path)
+    write(machine, b"", b"1", {0: b"a", 2: b"c"})
+    machine.sync(1)
+    view = machine.view()
+    write(machine, b"1", b"2", {0: b"x"}, count=1)
+    machine.sync(2)
+    assert content(view) == [b"a", b"", b"c"]
+    write(machine, b"2", b"3", {})
+    machine.restore(b"".join(machine.snapshot()))
+    machine.sync(3)
+    assert (content(view), content(machine.view())) == ([b"a", b"", b"c"], [b"x", b"", b""])
+
+
+def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_path, monkeypatch):
+    """All that was written to a file since its last sync is garbage afterwards."""
+    machine, unsynced, copies = opened(tmp_path / "live"), {}, []
+    write(machine, b"", b"1", {0: b"a", 1: b"b"}, count=2)
+    machine.sync(1)
+    write(machine, b"1", b"2", {1: b"x", 2: b"y"})
+    write_all = pages._write_all
+
+    def cut_power():
+        copies.append(copy := shutil.copytree(machine.directory, tmp_path / str(len(copies))))
+        for path in machine.directory.iterdir():
+            for offset, size in unsynced.get(path.stat().st_ino, ()):
+                with (copy / path.name).open("r+b") as file:
+                    file.seek(offset)
+                    file.write(os.urandom(size))
+
+    def write_unsynced(descriptor, data, offset):
+        write_all(descriptor, data, offset)
+        unsynced.setdefault(os.fstat(descriptor).st_ino, []).append((offset, len(data)))
+        cut_power()
+
+    def sync(descriptor):
+        cut_power()
+        unsynced.pop(os.fstat(descriptor).st_ino, None)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(pages, "_write_all", write_unsynced)
+        for module in (pages, machine_module):
+            patch.setattr(module, "sync_file", sync)
+        machine.sync(2)
+        machine.sync(3)  # this checkpoint no longer has the pages
+
+    states = {b" ".join(content(opened(copy).view())) for copy in copies}
+    assert states == {b"a b", b"a x y"}
+
+
+def test_a_damaged_page_is_neither_patched_nor_copied(tmp_path):
+    """It stays damaged until a repair that was made on the present state."""
+    machine = opened(tmp_path)
+    write(machine, b"", b"1", {1: b"100"})
+    machine.sync(1)
+    machine.file.path.write_bytes(machine.file.path.read_bytes().replace(b"100", b"109"))
+    write(machine, b"1", b"2", {1: b"2"})
+    with pytest.raises(OSError, match="damaged"):
+        list(machine.snapshot())
+
+    apply(machine, Step.REPAIR, b"1", {1: b"100".ljust(PAGE, b"\0")})
+    assert machine.view().read(1) == DAMAGED
+    apply(machine, Step.REPAIR, b"2", {1: b"200".ljust(PAGE, b"\0")})
+    assert content(machine.view()) == [b"", b"200", b""]
+
+
+def test_a_damaged_checkpoint_and_a_foreign_snapshot_are_refused(tmp_path):
+    """The errors say what to do."""
+    machine, checkpoint = opened(tmp_path), tmp_path / "checkpoint"
+    machine.sync(1)
+    checkpoint.write_bytes(checkpoint.read_bytes().replace(b"index\x01", b"index\x02"))
+    with pytest.raises(StorageError, match="replace this server"):
+        opened(tmp_path)
+    with pytest.raises(UnsupportedFormat, match="quorum-sqlite import"):
+        machine.restore(b"SQLite format 3".ljust(PAGE))
+
+
+def test_memory_does_not_grow_with_a_transaction(tmp_path, monkeypatch):
+    """Staged pages, changed pages and those that a reader keeps go to files."""
+    monkeypatch.setattr(PageFile, "RECENT_PAGES_MAX", 64)
+    machine, size = opened(tmp_path), 2000
+    write(machine, b"", b"1", {}, count=size)
+    view = machine.view()
+    tracemalloc.start()
+    try:
+        for part in range(size // 100):
+            texts = dict.fromkeys(range(100 * part, 100 * part + 100), b"new")
+            write(machine, b"1", b"2", texts, count=size, part=part, parts=size // 100)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < size * PAGE / 2
+    assert (set(content(view)), set(content(machine.view()))) == ({b""}, {b"new"})

@@ -1,0 +1,93 @@
+"""The guide's program, the demo, and the operator's commands."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import httpx
+import psutil
+import pytest
+
+import quorum_sqlite
+from apps.sqlite.tests.cluster import PATIENCE, ROOT, run_python, wait_until
+from quorum.bench.cluster import free_ports
+from quorum.cli.app import main as quorum_command
+
+pytestmark = pytest.mark.long
+
+
+def address() -> str:
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+def test_the_first_program_of_the_guide_keeps_its_rows(tmp_path):
+    """Its directory has a longer path than a Unix socket can have."""
+    page = (ROOT / "apps" / "sqlite" / "docs" / "sqlite.md").read_text()
+    (code,) = re.findall(r"(?s)<!-- file: first.py -->\n```python\n(.*?)```", page)
+    (folder := tmp_path / ("long" * 30 if sys.platform == "linux" else "")).mkdir(exist_ok=True)
+    code = f"import os; os.chdir({str(folder)!r})\n" + code
+
+    assert [run_python(code) for _ in range(2)] == ["(1,)\n", "(2,)\n"]
+
+
+def test_the_server_ends_with_a_killed_application(tmp_path):
+    """Else it would keep its directory and its port from the next start."""
+    code = "import sys, quorum_sqlite\n"
+    code += "with quorum_sqlite.serve(directory=sys.argv[1], listen=sys.argv[2]): print(); input()"
+    command = [sys.executable, "-u", "-c", code, str(tmp_path), address()]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as application:
+        application.stdout.readline()
+        (server,) = psutil.Process(application.pid).children()
+        application.kill()
+
+    def has_ended():
+        try:
+            return server.status() == psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return True
+
+    wait_until(has_ended)
+
+
+def test_a_server_that_cannot_start_says_why(tmp_path, capfd):
+    """The block is not entered."""
+    with pytest.raises(ChildProcessError), quorum_sqlite.serve(directory=tmp_path, members="ann"):
+        pytest.fail("the block has begun")
+    assert "name is missing" in capfd.readouterr().err
+
+
+def test_readiness_metrics_and_backups_are_those_of_quorum(tmp_path):
+    """A restored backup has the rows, and takes further ones."""
+    old, new, backup = tmp_path / "old", tmp_path / "new", str(tmp_path / "backup")
+    listen, http = address(), address()
+    with (
+        quorum_sqlite.serve(directory=old, members={"ann": listen}, name="ann", http=http),
+        closing(sqlite3.connect(old, timeout=PATIENCE)) as db,
+        httpx.Client(base_url=f"http://{http}", trust_env=False, timeout=PATIENCE) as web,
+    ):
+        db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+        wait_until(lambda: web.get("/health/ready").status_code == 200)
+        assert "quorum_" in web.get("/metrics").text
+        assert quorum_command(["backup", "save", listen, backup]) == 0
+
+    place = [str(new), "--name", "ann", "--cluster", "sqlite"]
+    assert quorum_command(["backup", "restore", backup, *place]) == 0
+    with (
+        quorum_sqlite.serve(directory=new, members={"ann": listen}, name="ann"),
+        closing(sqlite3.connect(new, timeout=PATIENCE)) as db,
+    ):
+        db.executescript("INSERT INTO t VALUES (2)")
+        assert db.execute("SELECT * FROM t").fetchall() == [(1,), (2,)]
+
+
+def test_the_demo_loses_no_order():
+    """A Django site under gunicorn goes through a migration and the loss of its leader."""
+    command = [sys.executable, str(ROOT / "apps" / "sqlite" / "examples" / "demo.py")]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "exactly once" in done.stdout

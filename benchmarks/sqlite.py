@@ -1,0 +1,197 @@
+"""Compares quorumkit-sqlite with dqlite, with release 0.3, and with a plain file.
+
+    python -m benchmarks sqlite [--old PYTHON]
+
+Three durable servers run on loopback. Writers on the leader's machine insert rows with random keys
+of 32 bytes and values of 1 KiB, one in each transaction. Only successful writes count. dqlite is
+measured if `dqlite-benchmark` is installed (Debian: go-dqlite). `--old` names a Python that has
+quorumkit 0.3, whose writers are tasks in the leader's process. The scan reads a table of 8 MB,
+which is larger than SQLite's cache, without a read barrier.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import re
+import select
+import shutil
+import sqlite3
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import trio
+
+import quorum_sqlite
+from benchmarks.show import finish, parser_for, spread
+from quorum import blocking
+from quorum.bench.cluster import free_ports
+from quorum.bench.show import numbers
+
+COLUMNS = {"what": "what", "callers": "callers", "rates": "per second"}
+NAMES = ("ann", "bob", "cem")
+VALUE_BYTES = 1024
+DQLITE = "dqlite-benchmark"
+START_SECONDS_MAX = 60
+
+
+def main(argv: list[str] | None = None) -> None:
+    """Measure and print."""
+    parser = parser_for(__doc__)
+    parser.add_argument("--callers", type=numbers, default=[1, 16])
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--seconds", type=int, default=2)
+    parser.add_argument("--old", metavar="PYTHON")
+    options = parser.parse_args(argv)
+    if options.quick:
+        options.callers, options.runs, options.seconds = [2], 1, 1
+    rates: dict[tuple[str, int], list[float]] = {}
+    for _ in range(options.runs):
+        for what, callers, rate in measure(options.callers, options.seconds, options.old):
+            rates.setdefault((what, callers), []).append(rate)
+    rows = [
+        {"what": what, "callers": callers, "rate": statistics.median(runs), "rates": spread(runs)}
+        for (what, callers), runs in rates.items()
+    ]
+    note = "" if shutil.which(DQLITE) else f"Install {DQLITE} to compare."
+    finish("sqlite", rows, COLUMNS, options, note=note)
+
+
+def measure(counts: list[int], seconds: int, old: str | None) -> Iterator[tuple[str, int, float]]:
+    """Yield each measurement once: its name, its number of callers, and its rate."""
+    processes = partial(ProcessPoolExecutor, mp_context=multiprocessing.get_context("fork"))
+    with leader_of_cluster() as leader:
+        for callers in counts:
+            yield "writes, threads", callers, writes(leader, ThreadPoolExecutor, callers, seconds)
+            if callers > 1:
+                yield "writes, processes", callers, writes(leader, processes, callers, seconds)
+        yield "scans, replicated", 1, scans(f"file:{leader}?stale=1")
+        yield "scans, plain file", 1, scans(f"file:{leader.with_name('plain')}")
+    for callers in counts:
+        if old:
+            yield "writes, release 0.3", callers, release_0_3(old, callers, seconds)
+        if shutil.which(DQLITE):
+            yield "writes, dqlite", callers, trio.run(dqlite, callers, seconds)
+
+
+def new_members() -> str:
+    ports = zip(NAMES, free_ports(len(NAMES)), strict=True)
+    return ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports)
+
+
+@contextmanager
+def leader_of_cluster() -> Iterator[Path]:
+    """Run three servers, and yield the directory of the leader."""
+    with tempfile.TemporaryDirectory() as top, ExitStack() as servers:
+        members = new_members()
+        for name in NAMES:
+            directory = Path(top, name)
+            servers.enter_context(
+                quorum_sqlite.serve(name=name, directory=directory, members=members)
+            )
+        with closing(sqlite3.connect(directory, timeout=START_SECONDS_MAX)) as db:
+            db.execute("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key))")
+        with blocking.connect(members) as client:
+            leader = Path(top, client.status().leader or NAMES[0])
+        yield leader
+
+
+def write_until(path: Path, end: float) -> int:
+    """Return the number of rows that were committed in time."""
+    with closing(sqlite3.connect(path, isolation_level=None, timeout=START_SECONDS_MAX)) as db:
+        rows = -1
+        while time.monotonic() < end:
+            row = os.urandom(16).hex(), os.urandom(VALUE_BYTES // 2).hex()
+            db.execute("INSERT OR REPLACE INTO model (key, value) VALUES (?, ?)", row)
+            rows += 1
+    return max(0, rows)
+
+
+def writes(path: Path, make_pool: Callable[[int], Any], callers: int, seconds: int) -> float:
+    """Return the rows per second. The first, short round starts the threads or processes."""
+    with make_pool(callers) as pool:
+        for duration in (0.2, seconds):
+            end = time.monotonic() + duration
+            rows: int = sum(pool.map(write_until, [path] * callers, [end] * callers))
+    return rows / seconds
+
+
+def scans(uri: str) -> float:
+    """Return the scans per second, by the median of some."""
+    with closing(sqlite3.connect(uri, uri=True, timeout=START_SECONDS_MAX)) as db:
+        db.execute(
+            "CREATE TABLE large AS "
+            "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50000) "
+            "SELECT i, hex(randomblob(75)) AS text FROM n"
+        )
+        durations = []
+        for _ in range(15):
+            began = time.perf_counter()
+            db.execute("SELECT count(*) FROM large WHERE text LIKE '%ABC%'").fetchall()
+            durations.append(time.perf_counter() - began)
+    return 1 / statistics.median(durations)
+
+
+def release_0_3(python: str, callers: int, seconds: int) -> float:
+    """Return the rows per second of a fresh cluster of release 0.3."""
+    program, members = Path(__file__).with_name("peers") / "sqlite_0_3.py", new_members()
+    with tempfile.TemporaryDirectory() as top, ExitStack() as servers:
+        outputs = []
+        for name in NAMES:
+            line = [
+                python,
+                str(program),
+                name,
+                f"{top}/{name}",
+                members,
+                str(callers),
+                str(seconds),
+            ]
+            server = servers.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE))
+            servers.callback(server.kill)
+            assert server.stdout is not None
+            outputs.append(server.stdout)
+        ready, _, _ = select.select(outputs, [], [], START_SECONDS_MAX + seconds)
+        return float(ready[0].readline())
+
+
+async def dqlite(callers: int, seconds: int) -> float:
+    """Return the successful writes per second of dqlite's own benchmark."""
+    first, *others = addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    quiet: dict[str, Any] = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    with tempfile.TemporaryDirectory(prefix="dqlite-benchmark-") as directory:
+        start = [DQLITE, "--dir", directory, "--db"]
+        load = [f"--workers={callers}", f"--duration={seconds}", f"--value-size={VALUE_BYTES}"]
+
+        async def join() -> None:
+            async with trio.open_nursery() as joined:
+                for address in others:
+                    await trio.sleep(0.5)  # dqlite makes one membership change at a time
+                    line = [*start, address, "--join", first]
+                    joined.start_soon(partial(trio.run_process, line, check=False, **quiet))
+
+        with trio.fail_after(START_SECONDS_MAX + seconds):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(join)
+                driver = [*start, first, "--driver", "--cluster", ",".join(addresses), *load]
+                await trio.run_process(driver, **quiet)
+                nursery.cancel_scope.cancel()
+        return successes(Path(directory) / first / "results") / seconds
+
+
+def successes(results: Path) -> int:
+    """Add up the reports of dqlite's workers. `n` counts successes, and `n_err` failures."""
+    texts = [path.read_text() for path in results.glob("*-exec-*")]
+    return sum(int(count) for text in texts for count in re.findall(r"(?m)^n (\d+)$", text))
+
+
+if __name__ == "__main__":
+    main()
