@@ -366,7 +366,7 @@ def test_calls_in_a_forked_process_raise():
     """
     told = (
         "this process was forked, and its context manager is in the parent process: open another "
-        "one here"
+        "one here. Nothing was written."
     )
     assert (f"{told}\nclosed False\nclosed True\n", [], 0) == run_program(text)
 
