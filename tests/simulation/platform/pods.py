@@ -13,6 +13,7 @@ from attrs import evolve
 
 from catalog import AgentConfig, AgentFailed, StartError, open_node
 from catalog.operator import Ready
+from quorum.trio.server import simulate_crash
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE
 from tests.simulation.platform.application import Release
@@ -55,6 +56,8 @@ class Pod:
         """Kill the pod. If `silently`, its machine vanishes and closes no connection."""
         if self.host:
             log.info("* %s stops", self)
+            if self.node is not None and self.node.raft is not None:
+                simulate_crash(self.node.raft)
             host, self.host, self.node = self.host, "", None
             self._network.unplug(host, silently=silently)
             self._scope.cancel()

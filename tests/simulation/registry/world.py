@@ -21,6 +21,7 @@ from typing import Any
 
 from catalog import Feature
 from catalog.config.agent import AgentConfig
+from quorum.trio.server import simulate_crash
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way
 from tests.simulation.registry.site import EAGER, Lan, Site, Watcher
@@ -98,6 +99,8 @@ class World:
         """Kill the process of an agent."""
         process, site.process = site.process, None
         if process is not None:
+            if site.agent is not None and site.agent.node.raft is not None:
+                simulate_crash(site.agent.node.raft)
             site.forget()
             process.kill()
             self._check(process)
