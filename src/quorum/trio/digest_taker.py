@@ -47,6 +47,9 @@ REPEAT_SECONDS_MIN: Final = 5.0
 OFFLOADED_COST_MIN: Final = 0.2
 """Seconds that a digest outside the event loop counts at least: a fork slows the parent, too."""
 
+QUICK_SECONDS_MAX: Final = 0.01
+"""No caller waits for a digest of the state if the last one has taken longer."""
+
 _NOOP: Final = bytes([Kind.NOOP])
 
 
@@ -117,12 +120,26 @@ class DigestTaker:
         """Return the `Digest.format` of a digest that is taken now."""
         return crc32(self._machine.digest_format)
 
+    def take_if_quick(self) -> tuple[Digest, int] | None:
+        """Return a digest and the size of the hashed bytes, unless the state is large or slow."""
+        try:
+            if self._inline_cost > QUICK_SECONDS_MAX or self._machine.is_large():
+                return None
+            began = thread_time()
+            data = self._read()
+        except Exception:  # noqa: BLE001 - `take` meets the same error, and logs it
+            return None
+        self._inline_cost = thread_time() - began
+        if not isinstance(data, bytes):
+            return None
+        return evolve(self.position(), state=_hash(data), format=self.encoding()), len(data)
+
     async def state_now(self) -> bytes:
         """Return the hash of the state before the server has started; empty after an error."""
         try:
             if self._machine.is_large():
-                return await trio.to_thread.run_sync(lambda: hash_of(self._read()))
-            return hash_of(await self._host.call(self._read))
+                return await trio.to_thread.run_sync(lambda: _hash(self._read()))
+            return _hash(await self._host.call(self._read))
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             self._fail(error)
             return b""
@@ -182,18 +199,16 @@ class DigestTaker:
             if self._host.thread is not None:
                 data = await self._host.call(self._read)
                 chunks = _cancellable((data,) if isinstance(data, bytes) else data)
-                nursery.start_soon(self._finish, digest, partial(hash_of, chunks), began)
+                nursery.start_soon(self._finish, digest, partial(_hash, chunks), began)
             elif not self._every and self._machine.is_large():
-                hashed = await self._offloader.run(lambda: hash_of(self._read()))
+                hashed = await self._offloader.run(lambda: _hash(self._read()))
                 nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
             elif isinstance(data := self._read(), bytes):
-                self._report(digest, hash_of(data))
+                self._report(digest, _hash(data))
                 cost = thread_time() - cpu_began  # one slow digest may be a garbage collection
                 self._cost, self._inline_cost = min(cost, self._inline_cost), cost
             else:
-                nursery.start_soon(
-                    self._finish, digest, partial(hash_of, _cancellable(data)), began
-                )
+                nursery.start_soon(self._finish, digest, partial(_hash, _cancellable(data)), began)
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             self._fail(error)
             self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
@@ -230,7 +245,7 @@ class DigestTaker:
             )
 
 
-def hash_of(data: SnapshotData) -> bytes:
+def _hash(data: SnapshotData) -> bytes:
     """Return the hash of the bytes, whatever their chunks."""
     hashed = blake2b(digest_size=DIGEST_BYTES)
     for chunk in (data,) if isinstance(data, bytes) else data:

@@ -144,7 +144,7 @@ class Loop:
             )
             if code is not None:
                 server_id = self.core.identity.server_id
-                self.recorder = Recorder(host.machine, code, storage, digests, server_id)
+                self.recorder = Recorder(code, storage, digests, server_id)
                 digests.on_digest = self.recorder.digested
         self.snapshots = SnapshotTaker(
             host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn

@@ -9,18 +9,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from contextlib import suppress
 from logging import WARNING
 from typing import Final
 
-from attrs import evolve
-
 from quorum.core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
 from quorum.log import log_event
-from quorum.machine.state_machine import StateMachine
 from quorum.storage import KeepsAppliedRecord, Storage
 from quorum.storage.applied_record import AppliedRecord, pack_progress, pack_record, unpack_record
-from quorum.trio.digest_taker import DigestTaker, hash_of
+from quorum.trio.digest_taker import DigestTaker
 
 BUDGET_BYTES_MAX: Final = 1 << 20
 BUDGET_BYTES_PER_MILLISECOND: Final = 256
@@ -47,7 +43,6 @@ class Recorder:
 
     def __init__(
         self,
-        machine: StateMachine,
         code: Mapping[str, int],
         storage: Storage,
         digests: DigestTaker,
@@ -58,7 +53,7 @@ class Recorder:
         """False if all commands are those of the library, which the application cannot edit."""
         self.is_recording = False
         """False until the state is known to be right. Until then the old record is evidence."""
-        self._machine, self._digests, self._server_id = machine, digests, server_id
+        self._digests, self._server_id = digests, server_id
         self._storage = storage if isinstance(storage, KeepsAppliedRecord) else None
         self._snapshots: deque[Digest] = deque(maxlen=2)
         """The sums of results at the newest snapshots, from one of which a replay will begin."""
@@ -136,16 +131,12 @@ class Recorder:
         return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted)
 
     def _take_digest(self) -> None:
-        """Take a digest in the event loop, if the state is small. Otherwise pause for seconds."""
-        cost = 2 * BUDGET_BYTES_MAX
-        with suppress(Exception):  # the `DigestTaker` meets the same error, and logs it
-            if not self._machine.is_large():
-                data = self._machine.state_digest()
-                if isinstance(data, bytes):
-                    position, encoding = self._digests.position(), self._digests.encoding()
-                    self._state = evolve(position, state=hash_of(data), format=encoding)
-                    cost = DIGEST_COST_BYTES + len(data)
-        self._budget -= cost
+        """Take a digest in the event loop, if that is quick. Otherwise pause for seconds."""
+        if (taken := self._digests.take_if_quick()) is None:
+            self._budget -= 2 * BUDGET_BYTES_MAX
+        else:
+            self._state, size = taken
+            self._budget -= DIGEST_COST_BYTES + size
 
     def _warn(self, error: OSError) -> None:
         if not self._has_warned:
