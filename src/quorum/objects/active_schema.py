@@ -72,10 +72,13 @@ def needed_by_data(error: Untranslatable, where: str) -> str:
     """Return why this release cannot read some stored data, and what the user can do."""
     if error.is_absent:
         return f"{where} has {error}: give that field a default that is the same each time"
-    return (
-        f"{where} has {error}, which this release would lose: run a release that can read it, or "
-        f"declare a renamed or dropped field with `@former_fields`"
-    )
+    remedy = "run a release whose type has that value"
+    if name := error.field:
+        remedy = (
+            f"put the field back, or decorate its class with `@former_fields({name}='new_name')` "
+            f"to rename it, or with `@former_fields({name}=None)` to drop its values"
+        )
+    return f"{where} has {error}, which this release would lose: {remedy}"
 
 
 def stopped_by_data(why: str) -> MachineTooOld:

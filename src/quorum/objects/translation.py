@@ -52,10 +52,12 @@ _ABSENT: Final = object()
 class Untranslatable(ValueError):
     """The target schema has no place for a value, or needs a field that the value lacks."""
 
-    def __init__(self, value: Any, place: str = "") -> None:
+    def __init__(self, value: Any, field: str = "") -> None:
         super().__init__()
         self.value = value
-        self.place = place
+        self.field = field
+        """The name of the field, if only one of the schemas has it."""
+        self.place = field and f".{field}"
         """The path of the value, like `.jobs[3].priority`."""
 
     @property
@@ -200,11 +202,11 @@ class Translator:
             elif ours.kind == "record" and name not in ours.fields:
                 others[name] = item  # not a field, like the places of shared arguments
             elif not (self._drops(theirs, name) or cbor2.dumps(item) == default):
-                raise Untranslatable(item, f".{name}")
+                raise Untranslatable(item, name)
         for name, default in self._absent_fields(ours, theirs).items():
             if name not in fields:
                 if not default:
-                    raise Untranslatable(_ABSENT, f".{name}")
+                    raise Untranslatable(_ABSENT, name)
                 fields[name] = cbor2.loads(default)
         return {name: fields[name] for name in theirs.fields if name in fields} | others
 
