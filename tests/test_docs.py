@@ -22,7 +22,7 @@ RUN_WITHOUT_MARKERS = {
     ("access-control.md", "sh"),  # test_docs_production.py
     ("production.md", "sh"),  # the same
     ("operations.md", "sh"),  # test_runbooks.py
-    ("restores.md", "sh"),  # both of these
+    ("restores.md", "sh"),  # both of these, for the two pages of this name
     ("extending.md", "python"),  # test_docs_extending.py
 }
 README_COMMANDS = ("demo command", "test command", "long test command")
@@ -48,7 +48,7 @@ def is_run(page: Path, marker: str, language: str, code: str) -> bool:
     if not name:
         return marker in README_COMMANDS or (page.name, language) in RUN_WITHOUT_MARKERS
     if kind in ("test", "fails", "anyio"):
-        return page.name == "testing.md"
+        return page.name in ("testing.md", "simulations.md")
     if any(code == example.values[0] for example in test_docs_embedding.EXAMPLES):
         return True
     return any(page.name in test and Path(name).stem in test for test in TESTS)

@@ -1,4 +1,4 @@
-"""docs/testing.md is true: its test files pass, or fail as it says."""
+"""The pages on testing are true: their test files pass, or fail as they say."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ import pytest
 
 pytestmark = pytest.mark.long
 
-TEXT = (Path(__file__).resolve().parent.parent / "docs" / "testing.md").read_text()
+DOCS = Path(__file__).resolve().parent.parent / "docs"
+TEXT = (DOCS / "testing.md").read_text() + (DOCS / "reference" / "simulations.md").read_text()
 BLOCK = r"<!-- (test|fails|anyio): (\w+\.py) -->\n```python\n(.*?)```"
 
 

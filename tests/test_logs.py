@@ -16,7 +16,7 @@ from quorum.batteries import Counter
 from quorum.testing import open_cluster
 
 ROOT = Path(__file__).resolve().parents[1]
-TEXT = (ROOT / "docs" / "operations.md").read_text()
+TEXT = (ROOT / "docs" / "reference" / "monitoring.md").read_text()
 
 
 async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):

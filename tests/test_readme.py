@@ -94,7 +94,7 @@ def test_every_setting_and_error_named_in_the_docs_exists():
     text = "".join(path.read_text() for path in DOCS)
     for field in re.findall(r"`Config\.([a-z_]+)`", text):
         assert hasattr(quorum.Config(), field) or hasattr(rumor.Config(), field), field
-    table = (ROOT / "docs" / "guides" / "errors.md").read_text()
+    table = (ROOT / "docs" / "reference" / "errors.md").read_text()
     errors = re.findall(r"`([A-Z]\w+)", " ".join(re.findall(r"(?m)^\| (.*?) \|", table)))
     assert len(errors) > 20
     for error in errors:

@@ -21,11 +21,7 @@ import pytest
 from attrs import define
 
 ROOT = Path(__file__).resolve().parents[1]
-RESTORES, _, REGISTRY_RESTORES = (
-    (ROOT / "docs/restores.md").read_text().partition("\n## A registry\n")
-)
-"""The tests of the agent follow the second part."""
-PAGE = (ROOT / "docs" / "operations.md").read_text() + RESTORES
+PAGE = (ROOT / "docs/operations.md").read_text() + (ROOT / "docs/restores.md").read_text()
 FAKE = Path(__file__).with_name("fake_systemctl.py")
 SECONDS_MAX = 150.0
 """The timeout for all commands of a runbook."""

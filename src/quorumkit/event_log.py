@@ -17,7 +17,7 @@ def log_event(
     """Log a text with `%(name)s` for its fields.
 
     The record has the fields, and the name of the event, as attributes. Programs rely on these
-    names: the table in docs/operations.md lists them all.
+    names: docs/reference/monitoring.md lists them all.
     """
     logger.log(
         level, text, fields, extra={"event": event, **fields}, exc_info=exc_info, stacklevel=2

@@ -140,7 +140,7 @@ async def test_transfers_of_snapshots_are_counted(autojump_clock, cluster):
 def test_every_counter_has_a_help_and_every_name_is_documented():
     """Each new counter needs a description."""
     assert list(COUNTERS) == [field.name for field in attrs.fields(Counters)]
-    text = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
+    text = (Path(__file__).parents[2] / "docs" / "reference" / "monitoring.md").read_text()
     names = (*GAUGES, *(f"{name}_total" for name in COUNTERS), "role", "match_index", "voters")
     assert [] == [name for name in names if f"`{name}`" not in text]
 

@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from catalog import Service
-from tests.test_runbooks import REGISTRY_RESTORES, ROOT, Deployment, deployment
+from tests.test_runbooks import ROOT, Deployment, deployment
 
 __all__ = ["deployment"]
 
@@ -85,7 +85,8 @@ def enable_access_control(deployment: Deployment) -> None:
 def test_an_operator_follows_the_production_page(deployment):
     """A key survives a restore, lost disks and a replaced server; the log explains a check."""
     page = (AGENT / "docs" / "production.md").read_text()
-    steps = runbooks(page.replace("### Back up and restore", REGISTRY_RESTORES))
+    restores = (AGENT / "docs" / "restores.md").read_text()
+    steps = runbooks(page.replace("### Back up and restore", f"#{restores}"))
     assert {"Restore a registry", "A majority of the servers is lost"} < steps.keys()
     follow(deployment, *steps.pop("Create certificates and a gossip key"))
     configure(deployment, "gossip.key")

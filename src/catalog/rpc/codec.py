@@ -176,7 +176,7 @@ def dumps(
     """Return a value as bytes; equal values have equal bytes.
 
     Args:
-        value: of a type that docs/guides/types.md lists.
+        value: of a type that docs/reference/types.md lists.
         kind: the type that the reader will ask for; needed for unions and containers only.
         bytes_max: the largest permitted size.
         canonical: sort the fields and the keys of mappings, which is slower.
@@ -194,7 +194,7 @@ def dumps(
     except (cbor2.CBORError, ValueError, TypeError, AttributeError) as error:
         raise ProtocolError(
             f"cannot encode {_name(value.__class__)}: {error}. Each value must match its "
-            f"annotation, and be of a type that docs/guides/types.md lists"
+            f"annotation, and be of a type that docs/reference/types.md lists"
         ) from error
     if len(data) > bytes_max:
         raise ProtocolError(

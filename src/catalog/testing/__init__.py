@@ -8,7 +8,7 @@
         simulate(GPUS, workload=work)
 
 `simulate` draws the faults from a seed. With `open_cluster` a test chooses them itself.
-`docs/testing.md` explains both.
+See `docs/reference/simulations.md`.
 """
 
 from catalog.testing.cluster import Cluster, open_cluster

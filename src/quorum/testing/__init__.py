@@ -17,7 +17,7 @@ releases can run together. `open_cluster` runs real servers in memory, for tests
 applications.
 
 Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK_CHECKS`.
-`FaultyDisk` simulates disk faults. `docs/testing.md` explains all of them.
+`FaultyDisk` simulates disk faults. See `docs/reference/simulations.md`.
 """
 
 from quorum.testing.client import Client

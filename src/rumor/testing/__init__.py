@@ -26,7 +26,7 @@ cut off and come back, in virtual time and from a seed::
         simulate(Presence, outcome=everybody_is_seen)
 
 `MemoryNetwork` is for tests of your own under trio's `MockClock`; `Bench` drives one member's core
-by hand. `docs/testing.md` explains them.
+by hand. See `docs/reference/simulations.md`.
 """
 
 from quorumkit.simulation.seeds import SimulationFailed

@@ -150,7 +150,7 @@ async def _play(scenario: Scenario, random: Random, report: Report) -> None:
                 _employ_servers(world, extra)
             await procedures.found(world, grows=scenario.grows)
             if scenario.two_releases:
-                await trio.sleep(1.0)  # see "Not promised" in docs/guarantees.md
+                await trio.sleep(1.0)  # see "Not promised" in docs/reference/limits.md
             if extra:
                 _start_clients(world, extra, NEW if scenario.two_releases else OLD)
             await _operate(world, scenario)
