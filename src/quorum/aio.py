@@ -50,7 +50,10 @@ T = TypeVar("T")
 
 
 async def _wait_claim(callers: AsyncioCallers, claim: Claim[T]) -> T:
-    """Return the result of a claim. Undo it if the caller gives up, also while it is on the way."""
+    """Return the result of a claim. Undo it if the caller is cancelled.
+
+    That includes a cancellation while the result is crossing from the trio thread.
+    """
     try:
         return await callers.run(claim.wait)
     except BaseException:
@@ -210,7 +213,7 @@ class Client(ClientFacade[AsyncioCallers]):
         return self._run_in_trio(call)
 
     async def _run_in_trio(self, call: RemoteCall[T]) -> T:
-        """Serve a transport of the user, or another loop than the one that opened the client."""
+        """Make a call in the trio thread: for `open_stream`, or for a call from another loop."""
         await self.callers.run(partial(self.inner._shared.driver.wait, call), writes=call.writes)  # noqa: SLF001 - its facade
         return call.result()
 

@@ -78,7 +78,7 @@ class ClientFacade(Facade[C, Client]):
     def _local(self, make: Callable[[OpenClient, C], D]) -> tuple[Client, D | None]:
         """Return the client of this process, and the direct driver that all its parts share.
 
-        There is no such driver for a transport of the user, which is code for trio.
+        The driver is None if the user gave `open_stream`, because that function needs trio.
         """
         callers, client = self._in_this_process()
         shared = client._shared  # noqa: SLF001 - its facade
@@ -112,7 +112,7 @@ class ClientFacade(Facade[C, Client]):
         return self._current
 
     def _close_inherited(self) -> bool:
-        """Close the connection of a forked process; return False if this process is none."""
+        """In a forked process, close its own connection and return True. Otherwise return False."""
         callers, _ = self._opened
         if callers.portal.is_inherited:
             _RECONNECTIONS.get().close(callers.opening)
@@ -120,7 +120,7 @@ class ClientFacade(Facade[C, Client]):
 
 
 class _Reconnections:
-    """The connection of this process for each client that it has inherited. Its parts share it."""
+    """The new connections of a forked process: one for each inherited client and all its parts."""
 
     def __init__(self) -> None:
         self.lock = Lock()

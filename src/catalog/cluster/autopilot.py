@@ -73,7 +73,7 @@ class HealthTracker:
     _since: dict[str, tuple[bool, float]] = field(factory=dict)
 
     def note(self, health: Mapping[str, bool], *, now: float) -> None:
-        """Take in which servers are healthy at `now` (seconds); forget other servers."""
+        """Record which servers are healthy at `now` (seconds), and forget all other servers."""
         self._since = {
             name: since
             if (since := self._since.get(name)) is not None and since[0] == healthy

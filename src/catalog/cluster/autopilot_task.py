@@ -104,7 +104,10 @@ class Autopilot:
                     self._leader_lost = trio.current_time()
 
     async def _report_obstacles(self) -> None:
-        """Log what Raft cannot see: empty servers wait to be admitted, or this one is left out."""
+        """Log the reasons for a missing leader that only gossip shows.
+
+        These are a majority that has lost its data, and features that this server lacks.
+        """
         reported = ""
         while True:
             with trio.move_on_after(OBSTACLES_SECONDS):
@@ -114,9 +117,10 @@ class Autopilot:
             reported = obstacle
 
     def _exclusion(self) -> str:
-        """Say what this server lacks, if that is probably why no leader talks to it.
+        """Describe the features that this server lacks, if they may be why it has no leader.
 
-        A server that was removed while it was down gets no entry at which it could stop.
+        A server that was removed while it was down never receives the log entry that needs those
+        features. So it does not stop with an error, and only this message tells the operator.
         """
         name = self._server.id
         others = [one for one in self._servers if one != name]
@@ -135,7 +139,7 @@ class Autopilot:
 
     @answers(AddServer)
     async def admit(self, request: AddServer) -> None:
-        """Raise `ValueError` if a new server lacks a feature, or this one's access control."""
+        """Raise `ValueError` if a new server lacks a feature, or the leader's access control."""
         check_leader(self._server)
         await self._server.read_barrier()  # a new leader may not have applied the versions yet
         if missing := lacks(request.features, self._required()):
@@ -221,7 +225,9 @@ class Autopilot:
         """Return the health of all servers, as the leader sees it; see `Health` for stale ones."""
         if request.consistency is not Consistency.STALE:
             check_leader(self._server)
-        measured = {*self._members.voters}  # one promoted meanwhile has answered as a learner
+        # A server that is promoted during the measurement has answered as a learner, so it is not
+        # counted as a healthy voter yet.
+        measured = {*self._members.voters}
         problems = await self._measure()
         statistics = self._server.statistics()
         members = statistics.members
@@ -254,7 +260,8 @@ class Autopilot:
             learner=name in statistics.members.learners,
             healthy=not problem,
             stable=0.0 if since is None or not self._server.is_leader else now - since,
-            # Until the first answer the contact is the time at which the leader began to send.
+            # Until a server has answered, its contact time is only when the leader began to send,
+            # so it is not reported.
             contact=now - contacts[name] if match.get(name) else None,
             last_index=match.get(name),
             term=statistics.term if match.get(name) else None,
@@ -289,7 +296,8 @@ class Autopilot:
         members = statistics.members
         return evolve(
             statistics,
-            promotes_learners=True,  # also with `SERVERS_MAX` voters: one of them may be lost
+            # True even with `SERVERS_MAX` voters, because a learner may replace a lost one.
+            promotes_learners=True,
             lost=statistics.lost or (() if statistics.leader else self._lost_majority(members)),
             removed=statistics.removed or self._agents.is_foreign(self._agents.me),
         )
@@ -322,7 +330,7 @@ class Autopilot:
     # Measuring and deciding.
 
     async def _converge(self) -> float:
-        """Make one change after the other until no more is needed; return when to look again."""
+        """Make changes until none is needed; return the seconds until the next check."""
         while self._server.is_leader:
             problems = await self._measure()
             async with self._changing:

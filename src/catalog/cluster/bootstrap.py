@@ -15,9 +15,10 @@ it publishes it by gossip:
    the others are a majority.
 3. A majority has locked the set for good. The set is *agreed*, and Raft starts with it.
 
-A proposal can be given up safely, because steps 2 and 3 count only locks: it merely delays a lock.
-It keeps a server from locking a set with a member that has just died, or that sees other servers.
-A lock is never given up, because a server that seems to have failed may have counted it.
+A server can safely give up a proposal, because steps 2 and 3 count only locks. Proposals exist to
+delay the lock: they keep a server from locking a set with a member that has just died, or that sees
+other servers. A lock is never given up, because a server that seems to have failed may have counted
+that lock, and started Raft.
 
 If two servers still lock different sets, each waits for the other. No cluster starts then, and the
 log says what to do. A server that lacks a feature of another one is not counted in step 1, because
@@ -31,9 +32,11 @@ Every agent publishes that ID and remembers it, also a client agent and a server
 server that has heard of an ID never takes the steps above. It asks the leader whether it has all
 features, and then takes part in Raft with an empty log (`catalog.cluster.autopilot`).
 
-A sole founder (N is 1) needs no other server, so it could overlook that it has lost its disk, and
-that its cluster lives on. It therefore listens for calls of that cluster before step 3. While that
-cluster is down, nothing tells it from a first start; so the others warn until the setting is gone.
+A sole founder (N is 1) needs no other server. If it has lost its disk, it could therefore found a
+second cluster while its first one lives on. To prevent that, the other servers keep calling it
+while it is gone, and it listens for such a call before step 3. If the other servers are down too,
+the founder cannot distinguish this from its first start. So they log a warning as long as it has
+`bootstrap_expect=1`.
 """
 
 from __future__ import annotations
@@ -58,7 +61,10 @@ class BootstrapState:
     agreed: bool = False
     """True if it takes part in Raft: the set is agreed, or it was admitted."""
     cluster_id: str = ""
-    """Raft's ID of the cluster of its data, for the time before Raft runs."""
+    """The cluster ID in this server's log.
+
+    It is saved here too, because gossip starts before Raft.
+    """
     founders: dict[str, str] = field(factory=dict, hash=False)
     """The addresses of other servers that would bootstrap alone if they lost their disks."""
     proposal: tuple[str, ...] = ()
@@ -66,7 +72,7 @@ class BootstrapState:
 
     @property
     def digest(self) -> str:
-        """Stands for the locked set in gossip, or after a "?" for the proposed one; or is empty."""
+        """The digest of the locked set for gossip, or "?" and that of the proposal, or empty."""
         return f"?{_digest(self.proposal)}" if self.proposal else _digest(self.voters)
 
 
@@ -141,7 +147,7 @@ def _join(me: str, cluster_id: str, known: list[KnownAgent]) -> Pending:
 def _lock(
     state: BootstrapState, expect: int, known: list[KnownAgent]
 ) -> tuple[BootstrapState, Pending | None]:
-    """Propose a set of initial voters, and lock it once its members want the same (step 1)."""
+    """Propose a set of initial voters, and lock it once all its members propose it (step 1)."""
     me = state.name
     digests = {one.name: one.metadata.digest for one in known if one.name != me}
     if not (state.proposal and _digest(state.proposal) in digests.values()):

@@ -43,7 +43,7 @@ JOIN_SECONDS_MAX: Final = 15.0
 LOOK_SECONDS, LOOK_SECONDS_MAX = 0.05, 2.0
 """Pause between two requests for the Raft configuration, and the limit for an answer."""
 CALL_SECONDS, CALL_SECONDS_MAX = 0.25, 1.0
-"""Pause between two calls to a sole founder that is gone, and the limit for its answer."""
+"""Pause between two calls to a sole founder that is gone (`call_founders`), and their timeout."""
 ANNOUNCE_SECONDS: Final = 1.0
 """Pause between two announcements of a recovery, and the limit for an answer."""
 ANNOUNCED_MAX: Final = 16
@@ -162,10 +162,13 @@ async def follow_servers(agents: KnownAgents, links: Link) -> None:
 async def call_founders(
     gossip: rumor.Agent, agents: KnownAgents, home: DataDirectory, server: Server
 ) -> None:
-    """Keep calling the servers that are gone, and that would bootstrap alone with an empty disk.
+    """Keep calling each sole founder that is gone, so that it founds no second cluster.
 
-    Gossip tries failed members too rarely, and forgets them in a restart. The calls go on until
-    the server takes part in Raft: it may refute its failure, and still know nobody.
+    A server with `bootstrap_expect=1` would do so if it returned with an empty disk.
+
+    Gossip itself tries failed members too rarely, and forgets them in a restart. The calls go on
+    until the founder takes part in Raft. That gossip shows it as alive is not enough, because it
+    may have refuted its failure without learning of any other member.
     """
     while True:
         founders = _founders(home.state, agents)
@@ -204,7 +207,9 @@ def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
 
 
 async def announce_recovery(agents: KnownAgents, connections: Connections) -> None:
-    """Keep calling the agents that publish the ID from before a recovery; the handshake tells them.
+    """Tell the new cluster ID to the agents that still publish the one from before a recovery.
+
+    Any request does that, because the handshake of its connection contains the ID.
 
     Gossip ignores a recovered server at a new address until the old address counts as failed.
     Meanwhile old servers could return, and give their data to the new ones.
@@ -223,7 +228,9 @@ async def announce_recovery(agents: KnownAgents, connections: Connections) -> No
         if not behind:
             await agents.wait_change()
             continue
-        behind.sort(key=lambda one: one.metadata.agreed)  # old servers do not publish the new ID
+        # Call the old servers last: they never publish the new ID, so they would always fill the
+        # list.
+        behind.sort(key=lambda one: one.metadata.agreed)
         async with trio.open_nursery() as nursery:
             for one in behind[:ANNOUNCED_MAX]:
                 nursery.start_soon(call, one.address)
@@ -236,7 +243,8 @@ async def wait_removed(name: str, agents: KnownAgents, connections: Connections)
     Until then its vote may be needed. The last server is never removed.
     """
     others = [address for other, address in agents.servers.items() if other != name]
-    for address in cycle(others):  # the removed server itself may never learn of it
+    # Ask the others, because the removed server may never learn of it.
+    for address in cycle(others):
         with suppress(CatalogError):
             report = await connections.call(address, Peers(), timeout=LOOK_SECONDS_MAX)
             if name not in [peer.name for peer in report.peers]:

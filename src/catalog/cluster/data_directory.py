@@ -71,7 +71,8 @@ class DataDirectory:
         members = quorum.Members(voters=state.voters)
         if self.directory is None:
             return quorum.MemoryStorage(members=members)
-        # A journal has its members, and warns if it is given those of an earlier time.
+        # An existing journal already has the members, and would warn if it were given outdated
+        # ones.
         return quorum.JournalStorage(
             self.directory / "raft",
             node=state.name,
@@ -126,7 +127,8 @@ def _has_journal(directory: Path) -> bool:
 
 def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
     state = _file(directory).load()
-    # The journal decides: `quorum backup restore` writes one, and an operator may delete one.
+    # The journal counts for more than the saved state: `quorum backup restore` writes only a
+    # journal, and an operator may delete only the journal.
     has_journal = _has_journal(directory)
     if state is None:
         return BootstrapState(config.name, config.cluster, agreed=True) if has_journal else None
@@ -136,6 +138,7 @@ def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
             f"not to {config.name!r} of {config.cluster!r}: correct the name, or use another "
             f"directory"
         )
-    if state.cluster_id and not has_journal:  # its initial voters must not found a cluster again
+    # The journal was lost. Forget the initial voters, so that they do not found the cluster again.
+    if state.cluster_id and not has_journal:
         return evolve(state, voters=(), agreed=False)
     return evolve(state, agreed=True) if has_journal else state

@@ -24,10 +24,13 @@ from quorumkit.errors import reason_of
 log = logging.getLogger("catalog")
 
 COLLECT_SECONDS: Final = 0.1
-"""New rows are noticed together, because thousands may come at once."""
+"""The wait for further changes before new rows are read, because thousands may come at once."""
 TICK_SECONDS: Final = 0.5
-"""The leader reads its clock at least so often. Of a longer gap it counts only twice this time: it
-was paused or blocked, and could not take renewals."""
+"""The longest interval between two readings of the clock.
+
+A longer gap means that the leader was paused or blocked, and could not accept renewals. So at most
+twice this time is counted for it, and rows do not expire because of the pause.
+"""
 
 
 class Expiry:
@@ -64,7 +67,8 @@ class Expiry:
             return False
         rows = self._db[table].where(KEY, request.key)
         exists = any(table.shown(row, request.caller) is not None for row in rows)
-        clock = self._clocks.get(table)  # the sender's release may be the first with a `ttl`
+        # There is none if only the sender's release gives the table a `ttl`.
+        clock = self._clocks.get(table)
         return exists and (clock is None or clock.renew(request.key, now=self._now()))
 
     @answers(RenewRows)
@@ -91,7 +95,10 @@ class Expiry:
         return {key: clock.deadline_of(key) - now for key in clock.leased}
 
     async def _confirm(self) -> None:
-        """Make sure that no later leader has started its clocks before this call."""
+        """Confirm that this server still leads, and update the deadlines.
+
+        A renewal at a deposed leader would be lost, because its successor has deadlines of its own.
+        """
         raft = self._replica.server
         check_leader(raft)
         term = raft.term
@@ -101,7 +108,7 @@ class Expiry:
         self._follow()
 
     async def _remove_expired(self) -> float:
-        """Remove what has expired; return the seconds until the next look."""
+        """Remove the rows that have expired; return the seconds until the next check."""
         self._follow()
         for table, clock in self._clocks.items():
             expired = clock.expired(now=self._now())
@@ -145,7 +152,7 @@ class Expiry:
         self._followed = self._db.applied
 
     def _changed_keys(self, table: BaseTable[Any, Any]) -> Iterable[str]:
-        """Return the keys whose row or holder may have changed since the clock has looked."""
+        """Return the keys whose row or holder may have changed since the last `_follow`."""
         keys: list[str] = []
         for one in filter(None, (table, table.holders)):
             rows = self._db[one]

@@ -78,7 +78,8 @@ async def join_cluster(
         if text:
             raise StartError(text)
         where = ", ".join(map(seed_text, seeds))
-        if trio.current_time() >= give_up and len(gossip.members) == 1:  # else one joined meanwhile
+        # Check again, because another agent may have joined this one meanwhile.
+        if trio.current_time() >= give_up and len(gossip.members) == 1:
             raise StartError(
                 f"no agent answers at {where}: start an agent there first, and see that its "
                 f"cluster is {config.cluster!r} and its data centre {config.datacenter!r} "
@@ -90,15 +91,17 @@ async def join_cluster(
 
 
 class CallScreen:
-    """Ignores the calls of all clusters until this agent knows the ID of its own.
+    """Ignores gossip calls that name a cluster, until this agent knows the ID of its own cluster.
 
-    A caller may mean a former member of another cluster, which had this name and address. Or it is
-    a fellow member that has just learned the ID. So each call makes this agent ask its fellows.
+    Such a call may be meant for a former member of another cluster, which had this agent's name and
+    address. But it may also come from a member of our own pool that has just learned the ID. So
+    after each call, this agent asks the members that it knows, which tell it the ID if there is
+    one.
     """
 
     def __init__(self, gossip: rumor.Agent, agents: KnownAgents) -> None:
         self.expects_call: Callable[[], bool] = lambda: False
-        """Returns true while calls are taken nevertheless."""
+        """Returns true while calls are accepted anyway, as by a sole founder that has no data."""
         self._gossip, self._agents = gossip, agents
         self._called = trio.Event()
         gossip.screen_calls(self._takes_call)
@@ -123,7 +126,7 @@ class CallScreen:
 async def other_cluster(
     config: AgentConfig, connections: Connections, seeds: Sequence[rumor.Seed]
 ) -> str:
-    """Return an error text if an agent there belongs elsewhere, else an empty one."""
+    """Return an error text if a seed belongs to another cluster or data centre, or else ""."""
     for seed in seeds:
         try:
             addresses = await resolve(seed)

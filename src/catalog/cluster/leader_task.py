@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("catalog")
 
 PAUSE_SECONDS_MIN: Final = 0.001
-"""A pause that is only a rounding error would not advance a virtual clock."""
+"""The shortest pause. A pause of only a rounding error would not advance a virtual clock."""
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 60.0
-"""The pause after an error that is no outage doubles up to this time."""
+"""The pause after an error. If the error is not an outage, the pause doubles up to the maximum."""
 GRACE_SECONDS: Final = 60.0
 """For this time after its start an agent does not conclude from gossip that a node is gone."""
 
@@ -96,7 +96,8 @@ async def _repeat(
             except (ProposalError, Stopped) as error:
                 log.info("the leader's work was interrupted: %s", error)
                 seconds = RETRY_SECONDS
-            except QuorumError as error:  # such as `Refused`; each attempt may cost a log entry
+            except QuorumError as error:
+                # For example `Refused`. Back off, because each attempt may add a log entry.
                 seconds = pause = min(2 * pause, RETRY_SECONDS_MAX)
                 log.warning("the leader's work failed, and is repeated in %g s: %s", pause, error)
             with trio.move_on_after(max(PAUSE_SECONDS_MIN, seconds)):

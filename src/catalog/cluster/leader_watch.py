@@ -1,8 +1,8 @@
-"""Ends the wait for a server that the cluster has left behind.
+"""Ends requests that wait for a server which is cut off from the rest of its cluster.
 
 A machine that loses its network closes no connection. The other servers elect a new leader within a
-second or two, but the connection would take ten seconds to end. So when an answer is late, the
-servers are asked who leads.
+second or two, but the connection would take ten seconds to time out. So when an answer is late,
+this agent asks the servers who leads, and gives the request up if another server does.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ LATE_SECONDS: Final = 0.5
 SILENT_SECONDS: Final = 1.0
 """A server that has not said by then who leads counts as knowing no leader."""
 REDIAL_SECONDS: Final = 0.1
-"""If a silent server answers a new connection in this time, only the old one was at fault."""
+"""The timeout for asking a silent server again, on a new connection.
+
+If it answers, only the old connection was broken.
+"""
 
 
 class LeaderWatch(Connections):
@@ -40,10 +43,12 @@ class LeaderWatch(Connections):
         self._connections = connections
         self._servers = servers
         self._waiting: dict[trio.CancelScope, tuple[Address, float, bool]] = {}
-        """The requests under way, each with its agent, when it is late, and if it is repeatable."""
+        """The requests under way: each one's address, when it becomes late, and if it is
+        repeatable.
+        """
         self._in_use = trio.Event()
         self._abandoned: tuple[Address | None, float] = None, -inf
-        """The server that was last left behind, and until when others are preferred to it."""
+        """The last server that was found to be cut off, and until when others are preferred."""
 
     async def fetch(
         self,
@@ -89,7 +94,7 @@ class LeaderWatch(Connections):
         return is_recent or self._connections.in_doubt(address)
 
     async def run(self) -> None:
-        """Look after late requests, until cancelled."""
+        """Check the servers of late requests, until cancelled."""
         while True:
             if not self._waiting:
                 self._in_use = trio.Event()
@@ -102,9 +107,10 @@ class LeaderWatch(Connections):
     async def _look_after(self, address: Address) -> None:
         info = await self._ask(address)
         if self._connections.is_transferring(address):
-            return  # the question has waited behind the transfer, so the server only seems silent
+            return  # the server only seems silent: our question waited behind a large transfer
         if info is None and (info := await self._ask(address, REDIAL_SECONDS)):
-            # A connection that lost data in a partition may stay silent long after that has ended.
+            # The server answers on a new connection. The old one lost data in a partition, and may
+            # stay silent long after that, so give up the requests that can be repeated.
             for scope, (to, _, is_repeatable) in self._waiting.items():
                 if to == address and is_repeatable:
                     scope.cancel()
@@ -127,7 +133,11 @@ class LeaderWatch(Connections):
         return False
 
     async def _ask(self, address: Address, seconds: float = SILENT_SECONDS) -> AgentInfo | None:
-        """Ask who leads. The call's own timeout comes first, because it retires the connection."""
+        """Ask a server who leads; return `None` if it does not answer in time.
+
+        The outer timeout is a little longer, because only the call's own timeout closes the silent
+        connection to new requests.
+        """
         with trio.move_on_after(1.1 * seconds), suppress(CatalogError):
             return await self._connections.call(address, Info(), timeout=seconds)
         return None

@@ -51,7 +51,7 @@ class KnownAgents:
 
     @property
     def present(self) -> Mapping[str, KnownAgent]:
-        """All servers, and the other agents that have not left. Thousands may have, in a day."""
+        """All servers, and the client agents that have not left. Thousands may leave in a day."""
         return MappingProxyType(self._present)
 
     @property
@@ -78,7 +78,7 @@ class KnownAgents:
         return agent.metadata.agreed and agent.metadata.cluster_id not in ("", self.identity.id)
 
     def common_features(self, names: Iterable[str]) -> dict[str, int]:
-        """Return the features that all these servers have, with the highest version of all.
+        """Return the features that all these servers have, with the highest common version.
 
         A server that gossip does not know has none.
         """
@@ -133,12 +133,15 @@ class KnownAgents:
         return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
 
     def _sort_out(self) -> None:
-        """Tell this cluster from others, after the members or the identity have changed."""
-        if self.identity.id:  # old servers stay in the pool, so that they hear of a recovery
+        """Update `servers` and `conflicting`, after the members or the cluster ID have changed."""
+        # Gossip gets only the part of the ID that a recovery keeps. So the old servers stay in the
+        # pool, and hear of the recovery.
+        if self.identity.id:
             self._gossip.set_cluster_id(split_id(self.identity.id)[0])
         living = [one for one in self._present.values() if one.server and one.alive]
-        # Until gossip notices that a server has failed, another agent may have its address. If that
-        # one forwards requests itself, they would go round in circles.
+        # Until gossip notices that a server has failed, another agent may have taken over its
+        # address. If that agent forwards requests itself, they would go round in circles. So such
+        # addresses are left out.
         forwarding = {
             one.address: one.name
             for one in self._present.values()

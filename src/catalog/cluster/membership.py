@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("catalog")
 
 REMOVAL_SECONDS_MAX: Final = 5.0
-"""Limit for the wait of a server that leaves, until the others have removed it."""
+"""How long a server that leaves waits for the others to remove it from Raft."""
 
 
 @frozen
@@ -103,7 +103,9 @@ class Membership:
         self._nursery.start_soon(self._calls.run)
         joined = await join_cluster(config, gossip, connections, discover, was_member=was_member)
         self.agents.read()
-        if config.bootstrap_expect == 1:  # only a call can keep it from founding a second cluster
+        # A sole founder must accept calls, because only a call from its former cluster keeps it
+        # from founding a second one.
+        if config.bootstrap_expect == 1:
             self._calls.expects_call = lambda: self.network.expects_call
         await self._nursery.start(self._remembered.run, gossip, self.agents)
         await self.unique_name.check()
@@ -131,19 +133,22 @@ class Membership:
         return RaftSetup(home.open_storage(), network.open_links())
 
     async def follow(self, server: quorum.Server, links: Link) -> str:
-        """Do a server's duties in gossip until its cluster is replaced by a recovered one.
+        """Publish a server's cluster ID, and pass the addresses from gossip to its Raft links.
 
-        Return a text that says so. The server's data must not be used from then on.
+        Return only if a recovery has replaced the server's cluster, with a text that says so. The
+        server's data must not be used from then on.
         """
         identity, home = self.agents.identity, self._home
         async with background_tasks() as nursery:
             nursery.start_soon(follow_servers, self.agents, links)
             nursery.start_soon(call_founders, self.gossip, self.agents, home, server)
             if not (home.state.cluster_id and server.statistics().cluster_id):
-                await server.wait_applied(1)  # only then is the ID final
+                # The cluster ID is final only once the first entry is committed.
+                await server.wait_applied(1)
             ours = server.statistics().cluster_id
             if not succeeds(identity.id, ours):
-                identity.replace(ours)  # the log may be that of a backup
+                # The log decides, because it may have been restored from a backup.
+                identity.replace(ours)
             if ours != home.state.cluster_id:
                 await home.remember(cluster_id=ours)
                 await publish(self.gossip, self.agents, home.state)
@@ -168,7 +173,10 @@ class Membership:
     def route(
         self, local: Callable[[], LocalServer | str], connections: Connections, random: Random
     ) -> ServerRoute:
-        """Return the route of this server; `local` returns it, or else what it waits for."""
+        """Return the route for this server's requests.
+
+        `local` returns the running server, or a text that says why it is not running yet.
+        """
         return ServerRoute(
             connections,
             lambda: self.agents.servers,

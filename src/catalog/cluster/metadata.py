@@ -39,7 +39,10 @@ class AgentMetadata:
     expect: int = 0
     """The server's setting `bootstrap_expect`."""
     cluster_id: str = ""
-    """Raft's ID of the agent's cluster, for a server that of its data; empty: it knows none."""
+    """Raft's ID of the agent's cluster; empty if unknown.
+
+    A server publishes the ID of its own data.
+    """
     digest: str = ""
     """The set of initial voters that the server proposes or has locked; empty: there is none."""
     agreed: bool = False
@@ -120,7 +123,7 @@ def lacks(features: Mapping[str, int], required: Mapping[str, int]) -> str:
 
 
 def describe_unprotected(name: str, other: str) -> str:
-    """Say why a server without access control gets no data of the `other` one, which has it."""
+    """Say why the server `name`, which has no access control, may not join `other`."""
     return (
         f"{name} has no access control, unlike {other}, so it would answer everybody: start it "
         f"with the same `acl` settings"

@@ -111,8 +111,11 @@ class HealthReport:
     """The number of healthy voters that can fail before the majority is lost; negative if it is
     already lost."""
     tolerance_expected: int
-    """The failure tolerance once all servers are healthy voters, and at least `voters_min`. It is
-    1 for two servers, so they never reach it."""
+    """The failure tolerance that the cluster should reach: with all its servers as healthy voters,
+    and with at least `voters_min` of them.
+
+    Two servers tolerate no failure, but are given 1 here, so that they always fall short.
+    """
     servers: tuple[ServerHealth, ...]
     conflicting: tuple[str, ...] = ()
     """The live servers in this gossip pool that belong to another Raft cluster."""

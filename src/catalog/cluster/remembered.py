@@ -1,7 +1,7 @@
 """The cluster and the members that an agent remembers on its disk.
 
-The members are for a restart while no seed answers. They are called by name and with the cluster
-ID, so whoever has one of their addresses by then ignores the call.
+The members are needed after a restart, if no seed answers. Each call names the member and the
+cluster ID. So if another agent has taken over the address meanwhile, it ignores the call.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ class RememberedMembers:
         self._file = SavedFile(config.data_dir, FILE, Saved, "delete it")
         self.addresses: dict[str, rumor.Address] = {}
         self.cluster_id = ""
-        with suppress(StartError, ValueError):  # the agent is then like a new one
+        # An unreadable file is only a lost cache, so start without it.
+        with suppress(StartError, ValueError):
             if (saved := self._file.load()) is not None and saved.pool == config.pool:
                 self.addresses = {name: parse_address(one) for name, one in saved.addresses.items()}
                 self.cluster_id = saved.cluster_id
@@ -63,7 +64,7 @@ class RememberedMembers:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Contact them while the agent is alone, then keep the file current until cancelled."""
+        """Call the remembered members while alone; then keep the file current until cancelled."""
         await self._rejoin(gossip)
         task_status.started()
         while self.addresses and len(gossip.members) == 1:

@@ -121,7 +121,7 @@ class Ready(Request[str]):
     """The agent that is meant, because another one may have its address by now; empty: any."""
 
     def mismatch(self, name: str) -> str:
-        """Return the answer of the agent with this name if it is not the one that is meant."""
+        """Return why the agent `name` is the wrong one to answer, or "" if it is the right one."""
         return "" if self.name in ("", name) else f"{name} has its address now"
 
 
@@ -136,13 +136,21 @@ class AgentDetails:
 @request(Answerer.AGENT, needs=need("agent", READ))
 @frozen
 class InspectAgent(Request[AgentDetails]):
-    """Describe the agent. Interfaces also send it before they show its log or statistics."""
+    """Describe the agent.
+
+    Interfaces such as the HTTP API also send this to check the permission for the agent's log and
+    statistics.
+    """
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=need("operator", READ))
 @frozen
 class InspectCluster(Request[AgentInfo]):
-    """`Info` for operators. Interfaces send it before they describe machines, Raft or usage."""
+    """Like `Info`, but it needs the permission of an operator.
+
+    Interfaces such as the HTTP API send it to check that permission, before they describe machines,
+    Raft or usage.
+    """
 
 
 @request(Answerer.AGENT, repeatable=False, needs=need("agent", WRITE))

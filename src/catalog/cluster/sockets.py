@@ -37,8 +37,12 @@ RAFT_MODULES: Final = (
 )
 """Only servers import these. They do so before gossip starts, because importing blocks."""
 RAFT_CALL_FACTOR: Final = 4
-"""A sole founder waits this many times as long while some Raft server calls its port. If that is
-one of its own cluster, it soon misses the answer, and calls by gossip."""
+"""A sole founder waits this many times as long for a gossip call, while a Raft server is connecting
+to its port.
+
+That server may belong to the founder's former cluster. If so, it soon notices that Raft does not
+answer, and calls by gossip (`call_founders`).
+"""
 
 
 @define(eq=False, kw_only=True)
@@ -70,7 +74,8 @@ class SocketNetwork:
         """See `Network.expects_call`. The calls are those of `call_founders`."""
         config = self.config
         if config.data_dir is None or not parse_address(config.bind)[1]:
-            return False  # it has no disk to lose, or nobody knows its port
+            # It has no disk to lose, or its port is random, so no server could call it.
+            return False
         seconds = 2 * (config.raft.election_timeout + CALL_SECONDS)
         if QUORUM_MAGIC in self.listener.held:
             seconds *= RAFT_CALL_FACTOR
@@ -117,7 +122,9 @@ class SocketNetwork:
             tls=tls,
             bootstrap_wait=0,
         )
-        identity = self.connections.identity  # a founder learns it by gossip or from its own log
+        # Accept Raft connections only once the cluster ID is known. A founder learns that ID by
+        # gossip, or from its own log.
+        identity = self.connections.identity
         links.accepts_cluster = lambda theirs: bool(identity.id) and identity.accepts(theirs)
         return links
 
@@ -136,11 +143,15 @@ async def open_network(
     name = wan_name(config.name, config.datacenter) if wan else config.name
     cluster = config.pool_wan if wan else config.cluster
     raft = () if wan else (QUORUM_MAGIC,)
-    aliases = {(CLIENT_PREFIX + magic)[: len(magic)]: magic for magic in raft}  # `quorum.connect`
+    # Clients of `quorum.connect` begin with other bytes, but go to Raft's listener too.
+    aliases = {(CLIENT_PREFIX + magic)[: len(magic)]: magic for magic in raft}
     bind = parse_address(wan or config.bind)
 
     def lan_claims(_address: Address, hello: Hello) -> Sequence[str]:
-        """Agents send requests to servers, and to another agent that uses their own name."""
+        """Return the names that a called agent's certificate must have.
+
+        An agent calls only servers, and another agent that uses the same name (`UniqueName`).
+        """
         return config.certificate_names if hello.name == name else (server_role(config.datacenter),)
 
     def wan_claims(address: Address, hello: Hello) -> Sequence[str]:

@@ -1,9 +1,9 @@
-"""Two agents with the same node name: the one that started later ends.
+"""Detects two agents with the same node name, and stops the one that started later.
 
-They would remove each other's services from the catalog. It happens when a machine is copied
-together with its configuration. Gossip reports members that use one name at two addresses. That
-alone is no conflict: after a restart with another address, others still know the old one. So the
-agent at the other address is asked.
+The two would remove each other's services from the catalog. This happens when a machine is copied
+together with its configuration. Gossip reports when one name is used at two addresses. That alone
+proves no conflict: after a restart with a new address, other members still know the old one. So
+this agent asks whether an agent with its name really runs at the other address.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ANSWER_SECONDS: Final = 3.0
 
 @frozen
 class UniqueName:
-    """The claim of this agent to its name."""
+    """Checks that no older agent has this agent's name."""
 
     gossip: rumor.Agent
     connections: Connections

@@ -20,6 +20,7 @@ clock, random numbers or the order of a set. Time is that of the stamps which th
 entries (`Store.clock`). The same holds across releases: a change to the effect of an entry needs a
 new version of its feature.
 
-Each change has the index of its log entry. A reader that waits for news keeps the index of its
-result, waits until one of the result's topics changes, reads again, and compares the indexes.
+Each change has the index of its log entry. A reader that waits for a change keeps the index of its
+last result. When one of the topics that it has read changes, it reads again, and returns the new
+result if its index is higher.
 """

@@ -16,8 +16,10 @@ from attrs import Factory, define, frozen
 Row = TypeVar("Row")
 
 CHANGES_MAX = 8192
-"""The number of changes of one table. Those of instances take about 10 MB, and cover some minutes
-of a busy cluster."""
+"""How many changes of one table are kept.
+
+For service instances that is about 10 MB, and covers some minutes of a busy cluster.
+"""
 
 
 class ChangeKind(enum.Enum):
@@ -43,7 +45,7 @@ class ChangeLog(Generic[Row]):
     """Changes by group, oldest first. Their number is limited for all groups together."""
 
     floor: int = 0
-    """The log is complete after this index."""
+    """All changes after this log index are still here; earlier ones may have been dropped."""
     limit: int = CHANGES_MAX
     _groups: deque[Hashable] = Factory(deque)
     """The group of each change, in the order of the changes."""

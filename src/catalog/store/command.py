@@ -39,7 +39,10 @@ class Command(Generic[T_co]):
     RESULT: ClassVar[Any] = Any
     """The type of the result, for decoding."""
     reads_only: ClassVar[bool] = False
-    """True if the command changes nothing. Outside a transaction that does, it needs no entry."""
+    """True if the command changes nothing.
+
+    It then needs no log entry, unless it is part of a batch or transaction that writes.
+    """
     internal: ClassVar[bool] = False
     """True if only the servers' own code may propose the command; no client can send it."""
 
@@ -99,7 +102,8 @@ def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
     if cas is None:
         return
     found = 0 if old is None else old.modify_index
-    if cas == found and (cas or old is None):  # built-in rows have the index 0
+    # `cas=0` demands a missing row, so it must not match a built-in row, whose index is 0.
+    if cas == found and (cas or old is None):
         return
     is_at = "does not exist" if old is None else f"is at index {found}"
     raise Refuse(

@@ -1,4 +1,4 @@
-"""The store as features see it, its interface to tables, and the parts of which these are built.
+"""The store as features see it (`Store`), and the base classes and helpers for its tables.
 
 Most features use `Table`, whose content is `Rows`. A feature that needs another layout in memory,
 such as the sorted keys, derives its own class from `Content` and declares it with `BaseTable`.
@@ -66,10 +66,13 @@ class Store(ABC):
         self.term = 0
         """The Raft term of the entry that is being applied."""
         self.clock = 0
-        """The time of the cluster in ms: the highest stamp of the entries, plus `clock_lead`. It is
-        not the time of day, and it stands still while there is no leader."""
+        """The time of the cluster in milliseconds: the highest timestamp of the entries, plus
+        `clock_lead`.
+
+        It is not the time of day, and it stands still while there is no leader.
+        """
         self.clock_lead = 0
-        """The ms by which restored backups have put the clock forward."""
+        """The milliseconds by which restores of backups have put `clock` forward."""
         self.commands: tuple[object, ...] = ()
         """The command of the entry that is being applied, or the parts of its batch."""
         self.in_transaction = False
@@ -112,7 +115,7 @@ class Store(ABC):
 
     @contextmanager
     def untracked(self) -> Iterator[None]:
-        """Let a query read rows whose changes neither raise its index nor wake its readers."""
+        """Read rows without depending on them: their changes do not wake the query's readers."""
         reads, self.reads = self.reads, None
         try:
             yield
@@ -151,11 +154,11 @@ class Store(ABC):
 
     @abstractmethod
     def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
-        """Activate a release; raise `MachineTooOld` if this server cannot keep to it."""
+        """Activate a release; raise `MachineTooOld` if this server does not support it."""
 
     @abstractmethod
     def replace_all(self, restored: Contents, clock: int) -> None:
-        """Replace all tables within the current entry by those of a snapshot from this time."""
+        """Replace all tables with those of a backup. `clock` is the backup's cluster time."""
 
 
 class BaseTable(Generic[Row, C]):
@@ -174,7 +177,7 @@ class BaseTable(Generic[Row, C]):
     ) -> None:
         self.name = name
         self.ttl = ttl
-        """Returns a row's time to live. The content then needs `delete`, and the index `KEY`."""
+        """Returns a row's time to live. With it, the content must support `delete` and `KEY`."""
         self.ttl_key = f"{name} (ttl)"
         """The key under which the schemas record that the rows expire."""
         self.holders: BaseTable[Any, Any] | None = None
@@ -264,7 +267,7 @@ class Content(ABC, Generic[Row]):
         """Take back the latest change that `record` noted."""
 
     def commit(self, edits: Sequence[Edit]) -> Iterable[Group]:  # noqa: ARG002
-        """Update the indexes after an entry's changes; return the changed groups except `ALL`."""
+        """Finish an entry's changes, and return the groups that they affect, except `ALL`."""
         return ()
 
     def expire(self) -> None:
@@ -294,7 +297,9 @@ class Content(ABC, Generic[Row]):
 
     @abstractmethod
     def snapshot(self) -> tuple[Any, Iterable[Any]]:
-        """Return a head with the small values, and the rows in parts; equal tables give equal ones.
+        """Return the table's small values (the head), and its rows in parts.
+
+        Equal tables must give equal results.
 
         The parts are read later in another thread, so they must not refer to anything that changes.
         """
@@ -371,10 +376,10 @@ class Groups(dict[K, set[str]]):
 
 @define
 class Indexes(Generic[K]):
-    """The log index of the last change, by name.
+    """The log index of the last change of each name, such as a key or a group of rows.
 
-    All names that do not exist share one index: that of the last removal of any name. It is not
-    lower than the index of their own removal, and needs no memory for each name ever used.
+    All names that do not exist share one index, `extinction`: that of the last removal of any name.
+    So the index of a removed name never goes back, and no memory is needed for each name ever used.
     """
 
     extinction: int = 0

@@ -67,7 +67,7 @@ def _is_frozen(kind: Any) -> bool:
 
 
 def _is_mutable(kind: Any) -> bool:
-    """Return true for a type that admits any value, or whose values have no hash."""
+    """Return true for a type that allows any value, or whose values are not hashable."""
     if kind in (Any, object, tuple) or isinstance(kind, TypeVar):
         return True
     if not isinstance(kind, type):

@@ -5,9 +5,9 @@ and a new leader, which knows no renewals, gives each row a new period. A row is
 no sooner than its time to live after its last write or renewal, and later if the leader changes
 or pauses. `catalog.cluster.expiry` runs the clock.
 
-A row of `Registry.keep` has a holder, which is replicated in a table of its own. Only the holder
-begins a new period for such a row. A `put` of others does not, or it would keep a dead holder's row
-alive. `catalog.node.keeper` is the holder's side.
+A row that a client keeps with `Registry.keep` has a *holder*, which is recorded in a separate
+table. Only the holder can begin a new period for such a row. If a `put` by another client did so
+too, it would keep the row of a dead holder alive. `catalog.node.keeper` is the holder's side.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ from quorumkit.deadlines import Deadlines
 
 RETRY_SECONDS: Final = 2.0
 RETRY_SECONDS_MAX: Final = 60.0
-"""An expired row that still exists is reported again after a pause, which doubles up to this."""
+"""If an expired row is not removed, its removal is proposed again after a pause.
+
+The pause doubles each time, from the first of these values up to the second.
+"""
 HELD: Final = "held"
 """The code of the refusal for a row that has another holder."""
 
@@ -44,7 +47,10 @@ class ExpireRow(Command[None]):
     table: str
     key: str
     index: int
-    """The row's `period_index`, when the leader decided."""
+    """The row's `period_index` when the leader found it expired.
+
+    A later write changes that index.
+    """
     ttl: float
     """The seconds that have passed without a renewal, for triggers that look at `db.commands`."""
 
@@ -136,7 +142,10 @@ class ReleaseRow(HolderCommand):
 
 
 HOLDER_COMMANDS: Final = (HoldRow, CheckHolder, ReleaseRow)
-"""Only a registry with `Table.on_keep` has these, so the others keep the schemas of release 0.3."""
+"""Only a registry that uses `Table.on_keep` has these commands.
+
+So the recorded schemas of all other registries stay as they were in quorumkit 0.3.
+"""
 
 
 def _is_active(db: Store, table: BaseTable[Any, Any]) -> bool:
@@ -176,7 +185,7 @@ class _Lease:
     index: int
     deadline: float
     pause: float = 0.0
-    """The time between two reports of its expiry; 0 until it has expired."""
+    """The pause before its removal is proposed again; 0 until the row has expired."""
 
 
 class LeaseClock:
@@ -203,7 +212,7 @@ class LeaseClock:
         return inf if lease is None else lease.deadline
 
     def follow(self, key: str, ttl: float | None, index: int, *, now: float) -> None:
-        """Take in a row as the entry at `index` wrote it; `None`: it is gone, or never expires."""
+        """Start a row's period, if `index` is new. A `ttl` of `None` ends its deadline."""
         if ttl is None:
             self._leases.pop(key, None)
         elif key not in self._leases or self._leases[key].index != index:

@@ -24,7 +24,8 @@ WINDOW_MAX: Final = 1024  # part of the replicated behaviour: it must not change
 
 def machine_of(db: ReplicatedStore) -> StateMachine:
     """Return the state machine of a server: the store, with the sessions of its writers."""
-    result_bytes_max = MESSAGE_BYTES_MAX + 16  # with the head of a CBOR value
+    # 16 more bytes leave room for the header of a CBOR value.
+    result_bytes_max = MESSAGE_BYTES_MAX + 16
     return Sessions(StoreMachine(db), window_max=WINDOW_MAX, result_bytes_max=result_bytes_max)
 
 
@@ -44,8 +45,9 @@ def _encoded(
 class StoreMachine(StateMachine):
     """The state machine of a `ReplicatedStore`.
 
-    The store does not inherit itself, because it has a version for each feature, and the commands
-    that get it as `db` need none of a state machine's options.
+    `ReplicatedStore` does not inherit from `StateMachine` itself, for two reasons. It has one
+    version for each feature, where a state machine has only one. And commands get the store as
+    `db`, and should not see the options of a state machine.
     """
 
     confidential = True
@@ -57,7 +59,11 @@ class StoreMachine(StateMachine):
 
     @property
     def digest_format(self) -> bytes:
-        """Servers of two releases compare their states, unless one drops data by intention."""
+        """Servers compare their states only if this is equal.
+
+        It is normally the same in all releases. A release that drops data on purpose has another
+        state than the previous one, so it gets a format of its own.
+        """
         return HEADER + b"%d" % self.release if self._db.drops_data else HEADER
 
     @property

@@ -88,7 +88,10 @@ class QueryRequest(Blocking, Request[Reply[T_co]], Query[T_co]):
         default=Consistency.DEFAULT, kw_only=True, validator=instance_of(Consistency)
     )
     max_stale: float | None = field(default=None, kw_only=True, converter=seconds)
-    """The longest age (seconds) of a stale result; an older replica answers as for `DEFAULT`."""
+    """The highest age in seconds that a stale read accepts.
+
+    An older replica first catches up, as for `DEFAULT`.
+    """
     after: int | None = field(default=None, kw_only=True, validator=check_index)
     """Wait until the index of the result is above this one; `None`: do not wait."""
     wait: float = field(
@@ -105,7 +108,9 @@ class QueryRequest(Blocking, Request[Reply[T_co]], Query[T_co]):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         if "run" in vars(cls) or "needs" in vars(cls):
-            cls.NEEDS = QueryRequest.NEEDS  # it reads something else than its base class
+            # The subclass reads other data, so it must not inherit permissions that its base class
+            # declared.
+            cls.NEEDS = QueryRequest.NEEDS
         if "__orig_bases__" in vars(cls):
             cls.RESULT = result_type_of(cls)
         elif cls.RESULT is None:
@@ -124,7 +129,8 @@ class QueryRequest(Blocking, Request[Reply[T_co]], Query[T_co]):
         """See `Request.encode_result`. The value is encoded once for all who share it."""
         if result.encoding is None or result.encoding.value is not result.value:
             return dumps(result, self.result_type)
-        # The other fields differ between readers. The value is the first one in the CBOR map.
+        # The other fields differ between readers, so encode them with a null in place of the value.
+        # The value comes first in the CBOR map, so the first null is the one to replace.
         frame = dumps(evolve_unchecked(result, value=None), Reply[Any])
         return frame.replace(NULL, result.encoding.encoded(), 1)
 
@@ -172,8 +178,9 @@ class UserQueryRequest(QueryRequest[T_co]):
 def request_class(kind: Any) -> type[QueryRequest[Any]]:
     """Return the class of the requests for a class of queries.
 
-    It has the name and the fields of the query, beside the options, as release 0.3 has sent them.
-    Only a field whose name is taken, such as `datacenter`, travels under another name.
+    The class has the name and the fields of the query, plus the options. That is the format in
+    which quorumkit 0.3 sends queries. A field whose name is taken by an option, such as
+    `datacenter`, is sent as `field_datacenter`.
     """
     if issubclass(kind, QueryRequest):
         return kind  # type: ignore[no-any-return]

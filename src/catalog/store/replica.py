@@ -1,16 +1,18 @@
 """The replica of a server: writes to the log, and reads.
 
-A linearizable read first waits until the replica has every write that was acknowledged before the
-read (ReadIndex, see `quorum`). A stale read returns the present state. Its age is known without
-relying on the clocks of others: the replica was current at the *start* of the last successful
-barrier, and there is one every second for this purpose.
+A linearizable read first passes a *barrier*: it waits until the replica has every write that was
+acknowledged before the read (ReadIndex, see `quorum`). A stale read returns the present state at
+once, together with its age. The age needs no clock of another server: the replica was current at
+the *start* of its last successful barrier. The replica passes a barrier every second to keep that
+age low.
 
-A replica that has just started is still reading its log. It answers no reads, not even stale ones,
-until it has caught up once. Neither does one whose state differs from that of the majority.
+A replica that has just started is still applying its log. It answers no reads, not even stale ones,
+until it has caught up once. A replica whose state differs from that of the majority answers none
+either.
 
 A replica whose barriers have failed for some seconds is *behind*: its server has no leader, has
-left the cluster, or has a stalled disk. It still answers stale reads, but sends away all requests
-that wait for a change, because it may never see that change.
+left the cluster, or has a stalled disk. It still answers stale reads. But it may never see another
+change, so requests that wait for one fail with `Behind`, and their senders try another server.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ CONFIRM_SECONDS: Final = 1.0
 BEHIND_SECONDS: Final = 3.0
 """A replica that has not been confirmed as current for this long is behind."""
 BEHIND_ELECTION_TIMEOUTS: Final = 3
-"""The same limit for clusters with slow elections: an ordinary election sends nobody away."""
+"""The limit is at least this many election timeouts, so that an ordinary election is no lag."""
 SLOW_SECONDS: Final = 0.25
 """A query that takes longer gets a warning in the log."""
 
@@ -98,7 +100,8 @@ class StoreReplica:
         try:
             await self.server.read_barrier()
         except StateDiffers:
-            self._confirmed = -inf  # so not even stale reads and subscribers get this state
+            # Do not serve this state, not even to stale reads and subscribers.
+            self._confirmed = -inf
             raise
         self._confirmed = max(self._confirmed, begun)
         if self._is_behind:
@@ -106,7 +109,7 @@ class StoreReplica:
             log.warning("server %s is current again", self.server.id)
 
     async def notice_lag(self, election_timeout: float) -> None:
-        """Send away the requests that wait whenever the replica falls behind, until cancelled."""
+        """Whenever the replica falls behind, fail the waiting requests. Run until cancelled."""
         limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * election_timeout)
         try:
             await trio.sleep(limit)
@@ -129,7 +132,10 @@ class StoreReplica:
         )
 
     def waiting(self, request: Request[Any]) -> AbstractContextManager[None]:
-        """Return the block in which to answer a request; one that waits may end with `Behind`."""
+        """Return a context manager for answering a request.
+
+        If the request waits for a change, the block raises `Behind` when the replica falls behind.
+        """
         if not request.wait_seconds:
             return nullcontext()
         self._refuse_if_behind()
@@ -169,7 +175,7 @@ class StoreReplica:
             await self.barrier()
             return self.store.run(command)
         if (leader := self.server.leader) not in (None, self.server.id):
-            raise NotLeader(leader)  # before the work of appending
+            raise NotLeader(leader)  # fail early, before the command is encoded for the log
         if self._proposing:
             await self._wait_for_group()
         self._proposing += 1
@@ -177,7 +183,8 @@ class StoreReplica:
             answer = await self._append(request.entry.data, request.envelope)
         finally:
             self._end_proposal()
-        # The sender of an envelope decodes the outcome itself, unless it must be filtered here.
+        # A sender with a session decodes the outcome itself, so it gets the bytes. But access
+        # control can filter only a decoded outcome.
         return answer if request.envelope and request.caller is UNRESTRICTED else outcome_of(answer)
 
     @answers(Writes)
@@ -213,8 +220,8 @@ class StoreReplica:
             self._next_group.unpark_all()
 
     async def _wait_for_group(self) -> None:
-        """Wait for the present writes; otherwise each further one would start a Raft round."""
-        if self._next_group:  # the first one of the group has the timer for all
+        """Wait briefly for the writes under way, so that new writes share one Raft round."""
+        if self._next_group:  # only the first waiter has a timer, and it wakes the others
             await self._next_group.park()
             return
         try:
@@ -228,7 +235,7 @@ class StoreReplica:
         return outcome_of(await self._append(encode(command)))
 
     async def _append(self, payload: bytes, envelope: bytes = b"") -> Applied | Packed:
-        """Append an entry, if all servers can apply it: any other would stop them."""
+        """Append a command, or refuse it as too new: it would stop servers that do not know it."""
         store = self.store
         command = store.schema.decode(payload)
         try:
@@ -243,7 +250,8 @@ class StoreReplica:
                 raise NotLeader(self.server.leader) from None
             return Applied(store.applied, Refusal.TOO_NEW, str(error))
         if envelope == OPEN_SESSION:
-            # With access control, nobody may guess the session of another sender.
+            # The ID of the session is secret, so that no other sender can use it to bypass access
+            # control.
             opened = await self.server.propose(open_request(session=secrets.choice(SECRET_IDS)))
             return Opened(0, session=tuple(opened))
         store.decoded[entry] = command
@@ -263,7 +271,8 @@ class StoreReplica:
             if store.active is None:
                 await defer_to_oldest_founder(self.server)
             if self._is_due():
-                # Founders of different releases begin at version 1, with the oldest schemas.
+                # If the first servers of a new cluster run different releases, record only our
+                # schemas, which are the oldest, and leave each feature at version 1.
                 is_agreed = may_activate_release(self.server, founding=True)
                 versions = store.supported if is_agreed else store.versions
                 await self.server.propose(encode(RaiseVersions(versions, packed(store.schemas))))
@@ -280,13 +289,16 @@ class StoreReplica:
         if consistency is Consistency.STALE and enough:
             return self.age
         await self.barrier()
-        # One round of messages ends the barriers of all readers. A timeout in their line would
-        # report that no majority has answered.
+        # One round of messages ends the barriers of many readers, which then take turns. The wait
+        # is shielded: a timeout during it would wrongly report that no majority has answered.
         await take_turn(shield=True)
         return 0.0
 
     async def prepare_subscriber(self, *, new: bool) -> None:
-        """Wait until the replica can serve subscribers; new ones see their writes if possible."""
+        """Wait until the replica can serve a subscriber.
+
+        A `new` subscriber should see its own earlier writes, so this passes a barrier if it can.
+        """
         if not new:
             self._refuse_if_behind()
             await self._prepare(Consistency.STALE)
@@ -313,7 +325,7 @@ class StoreReplica:
         return self._runs.run(read, now=trio.current_time())
 
     def _find(self, read: QueryRequest[T]) -> Found[T]:
-        """Run a query; warn once of each class of queries that keeps the server from its work."""
+        """Run a query. Warn once for each class of queries that blocks the server for long."""
         began = perf_counter()
         found = self.store.find(read)
         if (seconds := perf_counter() - began) > SLOW_SECONDS and type(read) not in self._slow:
@@ -327,7 +339,10 @@ class StoreReplica:
         return found
 
     async def _wait_above(self, read: QueryRequest[Any], after: int, run: Run) -> Run:
-        """Return what a read finds once its index is above `after`, or may have gone back."""
+        """Run a query after each change, until its index is above `after`.
+
+        Return early if the indexes may have gone back, as after a restore.
+        """
         if await self._is_unknown(after):
             return self._run(read)
         restored = self.store.restored
@@ -356,7 +371,10 @@ def _answer_of(result: int | bytes, command: Command[Any]) -> Applied | Packed:
 def _answer_in_group(
     result: object, command: Command[Any], *, is_filtered: bool
 ) -> Applied | Packed | Exception:
-    """Return the answer to one command of `Writes`. Its error must not reach the other commands."""
+    """Return the answer to one command of `Writes`.
+
+    An error is returned instead of raised, so that it does not fail the other commands.
+    """
     try:
         answer = _answer_of(succeeded(result), command)
         return outcome_of(answer) if is_filtered else answer  # access control needs it decoded

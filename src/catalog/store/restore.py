@@ -1,15 +1,15 @@
 """Restoring a snapshot through the log, so that all replicas replace their state at the same entry.
 
-A snapshot is larger than a log entry may be. So it is written in several entries, which each
-replica collects. With the last one, if the checksum is correct, the state is replaced. The chunks
-that were collected are a table, and so belong to the replica's own snapshots: a replica that is
-restored in between must return the same results as the others.
+A snapshot is larger than a log entry may be. So it is written in chunks, one in each entry, which
+each replica collects. With the last chunk, if the checksum is correct, the state is replaced. The
+chunks that were collected so far are a table, so Raft's own snapshots contain them. A replica that
+starts from such a snapshot in the middle of a restore then reaches the same result as the others.
 
 The snapshot may come from another cluster with a longer log. Therefore it is *rebased*: everything
-counts as changed by the entry that restored it. So no index decreases, waiting readers get their
-news, and compare-and-set fails for values that were read before. The versions of the features
-remain those of this cluster. Its clock is put forward to that of the snapshot if it is behind,
-because rows may have times by which they expire.
+counts as changed by the entry that restored it. So no index decreases, waiting readers are woken,
+and compare-and-set fails for values that were read before. The versions of the features remain
+those of this cluster. If this cluster's clock is behind that of the snapshot, it is put forward,
+because rows may contain times at which they expire.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ log = logging.getLogger("catalog")
 SNAPSHOT_CHUNK_BYTES: Final = 128 * 1024
 """Size of the chunks in which a snapshot is saved and restored."""
 RESTORE_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""Size of a snapshot that can be restored."""
+"""The size limit of a snapshot that is restored."""
 ABANDONED_SECONDS: Final = 30.0
 """The chunks are dropped if no further one comes for this time."""
 
@@ -42,7 +42,8 @@ ABANDONED_SECONDS: Final = 30.0
 class PendingRestore(Content[bytes]):
     """The chunks of a snapshot that were received.
 
-    Decoding takes most of the time. So each chunk is decoded at once, and the last takes little.
+    Decoding takes most of the time of a restore. Each chunk is decoded when it arrives, so that the
+    last entry does not block the server for long.
     """
 
     head_type = str
@@ -89,7 +90,7 @@ class PendingRestore(Content[bytes]):
         self.drop()
 
     def where(self, index: str, value: str) -> tuple[bytes, ...]:  # noqa: ARG002
-        """Return one empty row while there are chunks, so that they expire as a row does."""
+        """Return one empty row while there are chunks, so that the expiry of rows removes them."""
         return (b"",) if self.chunks else ()
 
     def delete(self, key: str) -> None:
@@ -103,7 +104,9 @@ class PendingRestore(Content[bytes]):
 
     def restore_head(self, head: str) -> None:
         """See `Content.restore_head`."""
-        if head:  # the cluster has accepted these chunks, and the store may be far behind it
+        # Do not check these chunks against the store's schemas: the cluster has accepted them
+        # already, and the store may still have much older schemas.
+        if head:
             self.begin(head, self.db.supported, None)
 
     def restore_part(self, part: bytes) -> None:

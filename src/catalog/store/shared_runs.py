@@ -3,8 +3,9 @@
 A change wakes all readers of a query at once. The first one runs the query, and the others get the
 same result, with the same encoding.
 
-A result can depend on the reader's permissions (`Table.visible`). So a run notes the questions that
-it asks about its reader. Another reader gets the result only if it gives the same answers.
+A result can depend on the reader's permissions (`Table.visible`). So a run records each permission
+that it checks, with the answer. Another reader shares the result only if these checks give the same
+answers for that reader.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from catalog.store.store import Found, ReplicatedStore
 RUNS_MAX: Final = 256
 """The runs that a server keeps; a further one replaces the oldest."""
 KEEP_SECONDS: Final = 5.0
-"""A run is forgotten after this time. Its readers come together, shortly after a change."""
+"""A run is forgotten after this time. The readers that share it all come soon after a change."""
 
 Question: TypeAlias = tuple[Callable[[Caller], object], object]
-"""Something that a query has asked about its reader, and the answer."""
+"""A check of the reader's permissions that a query has made, and its result."""
 
 
 @frozen
@@ -42,7 +43,7 @@ class Run:
 
 
 class _Interviewed:
-    """Stands for the reader of a query, and notes each question about it."""
+    """A proxy for the `Caller` of a query, which records each check of its permissions."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -73,7 +74,8 @@ class SharedRuns:
     def run(self, query: QueryRequest[Any], *, now: float) -> Run:
         """Return a current run of a query."""
         if query.after is None and not isinstance(query, UserQueryRequest):
-            return Run(self._find(query))  # our own lookups cost less than the search for a run
+            # For built-in queries, running is cheaper than looking for a shared run.
+            return Run(self._find(query))
         caller = query.caller
         fields = dumps(query.without_options())
         for_all = type(query), fields, caller is UNRESTRICTED, self._store.restored
@@ -101,8 +103,9 @@ class SharedRuns:
         return Run(found, encoding, tuple(reader.questions), self._store.applied, now)
 
     def _is_valid(self, run: Run, query: QueryRequest[Any]) -> bool:
-        # A reader that waits is interested only in changes of the rows that the query has read.
-        # Any other reader may ask for `db.clock`, for example, which each log entry changes.
+        # A reader that waits for a change cares only about the rows that the query has read, so a
+        # run stays valid until these change. For any other reader, each log entry makes the run
+        # invalid, because the query may use `db.clock`, for example.
         follows_rows = query.after is not None and isinstance(query, UserQueryRequest)
         if run.applied != self._store.applied and not (follows_rows and self._has_same_rows(run)):
             return False

@@ -36,16 +36,16 @@ HEADER: Final = b"catalog/4\n"
 """The beginning of a snapshot, with the version of its format."""
 LENGTH_BYTES: Final = 4
 ITEM_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Size of one item: a node with half a million instances."""
+"""The size limit of one item. It is enough for a node with half a million instances."""
 END: Final = bytes(LENGTH_BYTES)
 HEAD_SUFFIX: Final = " (head)"
-"""Follows the name of a table in the key of the schema of its head."""
+"""Appended to the name of a table to get the key of the schema of its head."""
 OWN_SCHEMA: Final = "own schema"
 """Begins an item that does not fit the recorded schema: `[OWN_SCHEMA, packed schema, column]`."""
 
 
 class UnsupportedSnapshot(ProtocolError):
-    """A snapshot is from another release, or has other features. The text is deterministic."""
+    """A snapshot needs another release or other features. All servers give it the same text."""
 
 
 @frozen
@@ -111,7 +111,7 @@ def types_of(contents: Iterable[Content[Any]]) -> dict[str, Any]:
 
 
 def changed_key(tables: Iterable[BaseTable[Any, Any]], active: ActiveSchema) -> str:
-    """Return the problem if a table has another key than the recorded one, and else nothing."""
+    """Describe the first table whose key differs from the recorded key; empty if there is none."""
     for table in tables:
         if not active.changes(name := stored_key(f"{table.name} (key)")):
             continue
@@ -139,8 +139,9 @@ def snapshot_chunks(
 ) -> Iterator[bytes]:
     """Return a snapshot in chunks, which are encoded when they are read, in any thread.
 
-    With `compared` it is for comparisons only. It then has rows, which all releases write alike,
-    and does not depend on the order of fields.
+    With `compared`, the result serves only to compare replicas, and cannot be restored. It then has
+    rows instead of columns, because all releases write rows alike, whatever the order of their
+    fields.
     """
     changed = sorted((one for one in contents if one.index), key=lambda one: one.table.name)
     taken = [(one, one.index, *(one.compared() if compared else one.snapshot())) for one in changed]
@@ -314,7 +315,9 @@ def _read_item(
     elif not any(one is not None and one.changes(key) for one in (written, cluster)):
         return _value(item, _InColumns(kind))
     plain = _value(item, _AsRows())
-    # Other servers may accept a backup that fits the cluster. So one that cannot read it must stop.
+    # There are two translations. If the backup does not fit the cluster's schemas, all servers
+    # refuse it alike. If it fits them but not this release, other servers may accept it, so this
+    # server must stop.
     for step, refusal in ((written, UnsupportedSnapshot), (cluster, MachineTooOld)):
         try:
             plain = plain if step is None else step.read(key, plain)

@@ -65,7 +65,7 @@ Found: TypeAlias = tuple[T, int, tuple[Topic, ...]]
 TRIGGER_DEPTH_MAX: Final = 32  # part of the replicated behaviour: it must not change
 """Triggers may cause further triggers up to this depth. A cycle would never end."""
 DIGEST_INLINE_BYTES_MAX: Final = 32 * 1024
-"""This much of the state is encoded for a comparison in the event loop."""
+"""Up to this many bytes of a digest are encoded in the event loop, and the rest in a thread."""
 
 
 class ReplicatedStore(Store):
@@ -80,7 +80,9 @@ class ReplicatedStore(Store):
         self.schema = schema = FeatureSet(features)
         super().__init__(schema.tables, schema.supported, schema.owners)
         self.decoded: dict[bytes, Command[Any]] = {}
-        """The commands that this server proposes now, by payload; it has decoded them already."""
+        """The commands that this server is proposing, by payload, so that it decodes each only
+        once.
+        """
         self.last_commands: list[tuple[Command[Any], ActiveSchema | None]] = []
         """The commands of the last call of `apply`, each with the schemas that were active."""
         self._changed: dict[Topic, None] = {}
@@ -155,7 +157,7 @@ class ReplicatedStore(Store):
         return command.run(self) if isinstance(command, Compound) else self.attempt(command)
 
     def attempt(self, command: Command[Any]) -> Applied:
-        """Carry out a single command with its triggers, or nothing of it."""
+        """Carry out a single command with its triggers. If it is refused, undo its changes."""
         start = len(self._undo_log)
         try:
             value = command.apply(self)
@@ -201,9 +203,11 @@ class ReplicatedStore(Store):
             outcome = self.run(command)
             edits = self._run_commit_triggers()
         except Exception as error:
-            raise_if_local(error)  # the other servers may have applied the entry
-            # Every replica fails in the same way, now and after each restart. So a fault costs one
-            # command, not the cluster.
+            # An error such as `MemoryError` stops this server, because the others may have applied
+            # the entry.
+            raise_if_local(error)
+            # Any other error occurs on every replica, and again after each restart. Stopping would
+            # end the whole cluster, so only the command fails.
             name = type(command).__name__
             log.exception("the command %s in entry %d failed, and was undone", name, self.applied)
             self.undo()
@@ -268,7 +272,7 @@ class ReplicatedStore(Store):
 
     @property
     def drops_data(self) -> bool:
-        """True if this release lacks a stored field by declaration, or a table that has no rows."""
+        """True if this release declares a stored field as dropped, or lacks a recorded table."""
         if self.active is None or self.active.is_own:
             return False
         return self.active.drops_values or self._lacks_table
@@ -311,7 +315,7 @@ class ReplicatedStore(Store):
         self.versions = self.recorded_versions or dict.fromkeys(self.supported, 1)
         self._change_triggers: dict[BaseTable[Any, Any], list[Callable[..., None]]] = {}
         self._commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
-        # By name, so that it does not matter in which order a server lists its features.
+        # Sort by name, so that it does not matter in which order a server lists its features.
         for _, table in sorted(self.tables.items()):
             is_recorded = self.active is None or stored_key(table.name) in self.active
             if is_recorded and self.version(self.feature_of(table)):

@@ -48,12 +48,15 @@ Writer = TypeVar("Writer", bound=Callable[..., Any])
 ROWS_PER_PART: Final = 64
 """Rows in one part of a snapshot."""
 NOT_TEXTS: Final = (int, "int", float, "float", bytes, "bytes", UUID, "UUID", "uuid.UUID")
-"""The annotations of keys that are refused at once. Other wrong keys fail in `Rows.put`."""
+"""Types of keys that `Table` refuses when it is declared. Other wrong keys fail in `Rows.put`."""
 
 
 @frozen
 class RowsHead:
-    """The log indexes of a table's groups in a snapshot; those of the keys are with their rows."""
+    """The head of a table in a snapshot: the log index of the last change of each group.
+
+    The log index of each key is stored with its row.
+    """
 
     extinction: int
     groups: tuple[tuple[Group, int], ...]
@@ -130,12 +133,15 @@ class Rows(Content[Row]):
             raise TypeError(f"the key of a row of table {table.name!r} must be a str, not {key!r}")
         old = self._rows.get(key)
         if old is not None and self._is_unchanged(old, row):
-            if self.db.has_ttl(table):  # the new index voids an `ExpireRow` that is under way
+            # Record a change anyway. Its new log index makes an `ExpireRow` that is under way do
+            # nothing.
+            if self.db.has_ttl(table):
                 self.record(key, old, old)
             return old
         if table.has_log_indexes:
             row = written(row, old, self.db.applied)
-        self._groups_of(row, is_new=True)  # a faulty index fails before anything has changed
+        # Call the index functions first, so that a faulty one changes nothing.
+        self._groups_of(row, is_new=True)
         self.record(key, old, row)
         self._replace(key, old, row)
         return row
@@ -216,14 +222,15 @@ class Rows(Content[Row]):
         """See `Content.rebase`."""
         index = self._changes.floor = self.db.applied
         if self.table.has_log_indexes:
-            for key, row in tuple(self._rows.items()):  # a secondary index may depend on them
+            # `_replace` updates the secondary indexes, which may depend on the row's log indexes.
+            for key, row in tuple(self._rows.items()):
                 self._replace(key, row, rebased(row, index))
         groups = (*self._groups, *((KEY, key) for key in self._rows))
         self._indexes = Indexes(index, dict.fromkeys(groups, index))
         return self
 
     def _as_stored(self, row: Row) -> Row:
-        """Return a row as each server reads it from a snapshot; raise `TypeError` if it differs.
+        """Return a row as it would be after a snapshot; raise `TypeError` if that would change it.
 
         Fields that only a newer release has keep their defaults, as on the older servers.
         """
@@ -263,8 +270,9 @@ class Rows(Content[Row]):
     def _groups_of(self, row: Row, *, is_new: bool = False) -> list[Group]:
         """Return the groups of the secondary indexes in which a row is.
 
-        Only an index that is active may refuse a new row. One of a later release must not undo
-        the writes that the cluster has acknowledged without it.
+        If the function of an index raises, the write of a new row fails, but only if the cluster
+        has recorded that index. An index that this release adds only logs the error. Otherwise this
+        server would refuse writes that the servers without the index have acknowledged.
         """
         groups, table, active = [], self.table, self.db.active
         for name, find_values in table.indexes.items():

@@ -14,4 +14,7 @@ KEY: Final = "key"
 PREFIX: Final = "prefix"
 """The index that selects rows by the beginning of their keys, in tables that support it."""
 WHOLE_STORE: Final[Topic] = ("", "", "")
-"""The topic of no table. Only a new release and a restore, which wakes all readers, change it."""
+"""A topic that belongs to no table.
+
+It wakes its readers after a new release, and after a restore.
+"""

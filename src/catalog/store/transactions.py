@@ -18,8 +18,11 @@ from catalog.store.command import Applied, Command, Refusal
 BATCH_COMMANDS_MAX: Final = 128
 """The number of commands in a batch, or steps in a transaction; as in Consul."""
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
-"""Size of all results of one entry. The last read may exceed it, the next one fails: so the cost of
-a transaction does not grow with the number of its reads."""
+"""The size limit for the results of one entry.
+
+The read that exceeds it still succeeds, and later reads fail. So a transaction with many reads
+cannot make an arbitrarily large result.
+"""
 
 
 def _tuple(value: Iterable[Command[Any]]) -> tuple[Command[Any], ...]:
@@ -33,7 +36,7 @@ class Executor(Protocol):
     in_transaction: bool
 
     def attempt(self, command: Command[Any]) -> Applied:
-        """Carry out a single command with its triggers, or nothing of it."""
+        """Carry out a single command with its triggers. If it is refused, undo its changes."""
 
     def undo(self) -> None:
         """Undo the current entry."""

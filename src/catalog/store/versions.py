@@ -28,7 +28,7 @@ from quorum.objects.schema import Schema
 
 @frozen
 class RaiseVersions(Command[None]):
-    """Activate these versions of features, unless higher ones are, and record these schemas."""
+    """Record these schemas, and raise the versions of features to these. None is lowered."""
 
     internal: ClassVar[bool] = True
 
@@ -37,7 +37,7 @@ class RaiseVersions(Command[None]):
     """The result of `packed`; empty: the recorded ones stay."""
 
     def apply(self, db: Store) -> None:
-        """Record the release; a server that cannot keep to it stops here."""
+        """Record the release. A server that does not support it stops here."""
         db.raise_versions(self.versions, self.schemas)
 
 
@@ -62,7 +62,7 @@ def higher(versions: Mapping[str, int], than: Mapping[str, int]) -> dict[str, in
 
 
 def unsupported(versions: Mapping[str, int], supported: Mapping[str, int]) -> dict[str, int]:
-    """Return the versions that a release has too old a feature for. It may lack a feature."""
+    """Return the versions that are higher than supported. Missing features are ignored."""
     return {name: one for name, one in higher(versions, supported).items() if name in supported}
 
 

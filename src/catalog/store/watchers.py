@@ -1,8 +1,9 @@
 """Notifications: readers wait for the topics that their results depend on.
 
 Waiting costs one entry per topic, and nothing else until the topic changes. A changed key notifies
-the readers of the key and those of each prefix of it. These prefixes have only a few different
-lengths, so this takes a few look-ups, whatever the number of readers.
+the readers of that key, and the readers of each of its prefixes. The prefixes that readers wait for
+have only a few different lengths, which are counted here. So a change takes one look-up for each
+length, whatever the number of readers.
 """
 
 from __future__ import annotations

@@ -76,7 +76,8 @@ class CommandFormat(Format):
         parts = plain.pop(kind.FIELD)
         if plain or not isinstance(parts, list):
             raise TypeError(f"a {tag} has only an array of {kind.FIELD}")
-        if validate and not 0 < len(parts) <= BATCH_COMMANDS_MAX:  # before the work for each
+        # Check the number before decoding each part.
+        if validate and not 0 < len(parts) <= BATCH_COMMANDS_MAX:
             raise ValueError(f"{len(parts)} {kind.FIELD}; a {tag} has 1 to {BATCH_COMMANDS_MAX}")
         commands = tuple([self._single(_pop_tag(one), one, validate=validate) for one in parts])
         return evolve_unchecked(object.__new__(kind), **{kind.FIELD: commands})
@@ -124,7 +125,7 @@ def encode(command: Command[Any]) -> bytes:
 
 
 OPEN_SESSION: Final = open_request()
-"""The envelope of a `Write` whose sender has no session yet."""
+"""The envelope with which a `Write` asks to open a session, because its sender has none yet."""
 
 
 @frozen
@@ -232,7 +233,7 @@ class Write(Request[Applied]):
 
     entry: Encoded = field(converter=_encoded)
     envelope: bytes = field(default=b"", kw_only=True, repr=False, validator=_check_envelope)
-    """The command's place in the session of its sender; `catalog.store.writer` sets it."""
+    """The session's header, with its ID and the sequence number; `catalog.store.writer` sets it."""
 
     @property
     def command(self) -> Any:
@@ -260,7 +261,8 @@ class Write(Request[Applied]):
             done = await handler(evolve_unchecked(self, entry=Write(Batch(rest)).entry))
             if isinstance(done, Opened):
                 return done
-        # If the rest was refused as a whole, it has no parts.
+        # If the permitted commands were refused together, their outcome has no parts. Each of them
+        # then gets that outcome.
         answers, otherwise = iter(done.parts), evolve_unchecked(done, parts=())
         parts = tuple(
             next(answers, otherwise)

@@ -6,10 +6,10 @@ until those have ended, for `GROUP_SECONDS_MAX` at most, and all writes that hav
 together as `Writes`. Each still has its own place in the session, its own decision by access
 control, its own log entry and its own result.
 
-A group gets one attempt, and only if it can leave at once. If the group is refused, each write
-continues alone as an ordinary `Write`. So elections, invalid commands and leaders of release 0.3,
-which do not know `Writes`, need no further rules here. It also means that no group waits for a
-leader or a connection, and later sends a write whose caller has given up meanwhile.
+A group gets one attempt, and only if it can be sent at once. If the group is refused, each write
+continues alone as an ordinary `Write`. So elections, invalid commands and leaders of quorumkit 0.3,
+which do not know `Writes`, need no further rules here. Because a group never waits for a leader or
+a connection, it also cannot send a write long after its caller has given up.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Writes(Request[object]):
 
     entries: tuple[Encoded, ...] = field(validator=validators.max_len(GROUP_WRITES_MAX))
     envelopes: tuple[bytes, ...] = field(repr=False)
-    """The place of each command in the session of the sender."""
+    """The session's header for each command; see `Write.envelope`."""
 
     @envelopes.validator
     def _check_envelopes(self, _field: object, envelopes: tuple[bytes, ...]) -> None:
@@ -251,7 +251,9 @@ class WriteGroups:
         )
         try:
             answers = await self._ask(writes)
-        except BaseException:  # usually the first caller was cancelled; the others repeat
+        except BaseException:
+            # Usually the task that sends the group was cancelled. The other writes are in doubt, so
+            # their session repeats them.
             for one in group:
                 one.answer = Indeterminate("the group of this write has got no answer")
             raise
@@ -259,7 +261,10 @@ class WriteGroups:
             one.answer = answer
 
     async def _ask(self, writes: Writes) -> Sequence[Any]:
-        """Return one answer for each write. An error may be the fault of any one of them."""
+        """Return one answer for each write.
+
+        A refusal may be the fault of a single write, so all get `None`, and are then sent alone.
+        """
         try:
             result = await self._at_once(writes)
         except (Unavailable, PermissionDenied):

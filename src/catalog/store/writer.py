@@ -1,10 +1,11 @@
-"""The sender's end of commands: each is repeated until it has a result, and is applied once.
+"""Sends commands to the leader: each is repeated until it has a result, and is applied once.
 
 This is a session of `quorum` (see `quorum.calls.session`), whose requests travel as `Write`. The
 process in which a command begins has the session, and the agents on the way only pass it on.
 
-The routes hold a request during an election. So if one fails and nothing is in doubt, the caller
-gets its error at once. Only a command that may have been applied is sent again.
+During an election, the route (`catalog.rpc.forward`) already waits for a leader, for up to
+`AgentConfig.hold`. So if an attempt fails and the command was certainly not applied, the caller
+gets the error at once. Only a command that may have been applied is sent again.
 """
 
 from __future__ import annotations
@@ -44,11 +45,14 @@ class _Call:
 
 
 _CALL: Final[ContextVar[_Call]] = ContextVar("call")
-"""The command of the present task. A session makes each attempt in the task of its caller, also
-the one that opens it. That needs the command for its permissions, so `via` would not do."""
+"""The command that the current task is sending.
+
+Opening a session needs the permissions of the command that caused it. `Session` passes no argument
+to that attempt, but makes it in the caller's task, so the command travels here.
+"""
 
 
-class _Answered(Exception):  # it is no error
+class _Answered(Exception):  # it carries a result, not an error
     """The leader has answered a command without opening the session, because it needs no entry."""
 
     def __init__(self, applied: Applied) -> None:
@@ -72,11 +76,11 @@ class Writer:
             lambda _datacenter: LazySession(self._attempt, random, HOLDS_MAX * hold)
         )
         self._outages: dict[str, tuple[float, Unavailable]] = {}
-        """The time and the error of the last failed attempt, for the data centre that had it."""
+        """The time and the error of the last attempt that was `Unavailable`, by data centre."""
 
     async def write(self, request: Write) -> Any:
         """Have a command applied once, and return its outcome; see `Registry.do` for the errors."""
-        if request.envelope:  # it has begun in another process
+        if request.envelope:  # another process has the session, so only pass the request on
             return await self._route(request)
         token = _CALL.set(_Call(request, trio.current_time()))
         try:
@@ -109,7 +113,8 @@ class Writer:
         except CatalogError as error:
             raise FinalError(partial(_final, error)) from error
         if call.in_doubt and any(part.refusal == Refusal.DENIED for part in applied.parts):
-            # This answer is not the session's: an earlier attempt may have had the permission.
+            # Access control has answered, not the session. An earlier attempt may still have had
+            # the permission, and been applied.
             raise FinalError(partial(_final, Refused(applied)))
         if not opens:
             return applied
@@ -118,7 +123,10 @@ class Writer:
         return applied.session
 
     def _check_outage(self, call: _Call) -> None:
-        """Fail a command that was held for its time while others tried to open the session."""
+        """Fail a command that has waited for `hold` while another one failed to open the session.
+
+        Otherwise each waiting command would try in turn, and wait for `hold` again.
+        """
         failed, error = self._outages.get(call.request.datacenter, (call.began, None))
         if error is not None and failed >= call.began + self._hold > call.began:
             raise FinalError(partial(_final, copy(error)))

@@ -28,20 +28,29 @@ from quorumkit.bridge.portal import Reply
 R = TypeVar("R")
 
 BATCH_CALLS_MAX: Final = 128
-"""The calls in one batch. Nothing else runs on a server while it applies them. With larger ones, a
-client and its server take turns instead of working at the same time."""
+"""The most calls in one batch.
+
+Nothing else runs on a server while it applies a batch. With larger batches, a client and its server
+would take turns instead of working at the same time.
+"""
 
 BATCH_BYTES_MAX: Final = 128 << 10
-"""The size of the calls in one batch, and of the answers in one reply. A larger one is alone."""
+"""The byte limit for the calls of a batch, and for the answers in a reply.
+
+A single call or answer that is larger is sent alone.
+"""
 
 MOMENTS_MAX: Final = 1
-"""The commands in one batch that take a `Moment`. It has the index of the entry, and is unique."""
+"""How many commands of one batch may take a `Moment`.
+
+A `Moment` contains the index of the log entry, and commands rely on that index being unique.
+"""
 
 
 class QueuedCall(Generic[R]):
-    """One call. Any thread may make it, but only the trio thread uses it after that.
+    """One call of `do` or `read`. Any thread may create it; then only the trio thread uses it.
 
-    A task of trio awaits its `result`. For other callers the bridge calls `start`.
+    A trio task awaits `result`. For an asyncio task or a thread, the bridge calls `start` instead.
     """
 
     batch: CallBatch | None = None
@@ -59,12 +68,19 @@ class QueuedCall(Generic[R]):
         request: Any = GAP,
         command: CommandMethod | None = None,
     ) -> None:
-        """`finish` makes the result from the answer. A `request` that is not bytes stays alone."""
+        """`finish` decodes the answer into the caller's result.
+
+        `request` is the encoded call. If the call cannot be encoded yet, it is the tuple of
+        arguments for `encode_call`, and the call gets a batch of its own.
+        """
         self._batches, self._finish, self.request, self.command = batches, finish, request, command
         self.writes = batches.writes
 
     async def result(self) -> R:
-        """Make the call, and return its result. A lone caller performs its batch itself."""
+        """Make the call, and return its result.
+
+        A lone caller sends its batch without a new task.
+        """
         batches = self._batches
         try:
             if batches.is_idle:
@@ -88,7 +104,7 @@ class QueuedCall(Generic[R]):
             self._batches.add(self)
 
     def cancel(self) -> None:
-        """Leave the call out of all further attempts. The last one of a batch ends its task."""
+        """Leave the call out of further attempts. If no call is left, cancel the batch's task."""
         batch, self.batch, self.is_over = self.batch, None, True
         if batch is not None:
             self._seconds, batch.has_cancelled_call = batch.waited, True
@@ -120,7 +136,7 @@ class QueuedCall(Generic[R]):
         if self.is_over:
             return
         self.is_over, self._seconds = True, seconds
-        self.batch = None  # a cycle would keep all its calls until the garbage collector runs
+        self.batch = None  # break the cycle, which would keep the batch until a garbage collection
         if self._task is not None:
             reschedule(self._task, outcome)
         elif self._reply is not None:
@@ -147,7 +163,7 @@ class CallBatch:
     """The calls that are sent together."""
 
     scope: trio.CancelScope | None = None
-    """The scope of its own task, once that has begun."""
+    """Cancels the task that sends this batch; None until that task has begun."""
     has_cancelled_call = False
 
     def __init__(self, batches: Batches, first: QueuedCall[Any]) -> None:
@@ -162,11 +178,11 @@ class CallBatch:
         return trio.current_time() - self.began
 
     def requests(self) -> list[bytes]:
-        """Return the requests for the next attempt, with a gap for each call that is over."""
+        """Return the calls for the next attempt. `GAP` holds the place of each that has ended."""
         return [GAP if call.is_over else call.request for call in self.calls]
 
     def settle(self, answers: Iterable[Any]) -> None:
-        """End each call with its answer. That of a gap is None."""
+        """End each call with its answer. The answer for a `GAP` is None, and is skipped."""
         seconds = self.waited
         for call, answer in zip(self.calls, answers, strict=True):
             if type(answer) is bytes:
@@ -175,12 +191,12 @@ class CallBatch:
                 call.fail(_as_raised(answer), seconds)
 
     def drop_if_given_up(self) -> None:
-        """End the task if it only works for calls that were cancelled."""
+        """Cancel the batch's task if a call was cancelled, and no other call still waits."""
         if self.scope and self.has_cancelled_call and all(c.is_over for c in reversed(self.calls)):
             self.scope.cancel()
 
     def fail(self, error: Exception) -> None:
-        """End the remaining calls. Each gets its own error, or one would collect all tracebacks."""
+        """Fail the remaining calls. Each gets a copy of the error, to keep tracebacks apart."""
         for call in self.calls:
             if not call.is_over:
                 own = copy(error) if len(self.calls) > 1 else error

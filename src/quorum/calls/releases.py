@@ -1,11 +1,13 @@
 """Activates a release once all servers run it, and encodes calls in the active release.
 
-Each follower reports its version and a digest of its schemas to the leader. When all reports equal
-the leader's own, it switches to that version and records those schemas. `catalog` does the same for
-its features, by `may_activate_release`.
+A *release* is one version of the user's class, with the schemas of its commands. Each follower
+reports its version and a digest of its schemas to the leader. When all reports equal the leader's
+own, the leader switches the cluster to that version, and records the schemas in the log. `catalog`
+does the same for its features, with `may_activate_release`.
 
-A new cluster needs some schemas at once. Only the oldest founder has those that all can keep to, so
-it gets the leadership, and records its own: see `defer_to_oldest_founder`.
+A new cluster cannot wait for that, because its first command needs schemas. If its first servers
+(the founders) run different releases, only the oldest release is understood by all. So the founder
+with that release gets the leadership, and records its schemas: see `defer_to_oldest_founder`.
 """
 
 from __future__ import annotations
@@ -26,16 +28,16 @@ if TYPE_CHECKING:  # a client agent of `catalog` imports this module, and needs 
     from quorum.trio.server import Server
 
 RELEASE_SECONDS: Final = 0.5
-"""The interval at which a leader looks at the reports. A first command may record the schema."""
+"""Seconds between the leader's checks of the reports. A first command may record schemas sooner."""
 
 FOUNDERS_SECONDS: Final = 0.5
-"""The first leader waits so long for the reports of all founders."""
+"""How long the first leader waits for the reports of all founders."""
 
 WAIT_SECONDS: Final = 2.0
-"""A call waits so long for its release, which the leader may be about to activate."""
+"""How long a call that needs a newer release waits, in case the leader is about to activate it."""
 
 POLL_SECONDS: Final = 0.02
-"""The interval at which it looks meanwhile."""
+"""Seconds between two checks during these waits."""
 
 
 def may_activate_release(server: Server, *, founding: bool) -> bool:
@@ -49,7 +51,9 @@ def may_activate_release(server: Server, *, founding: bool) -> bool:
 
 
 async def defer_to_oldest_founder(server: Server) -> None:
-    """Hand the leadership to a voter with an older release, if any, and raise `NotLeader` then.
+    """Transfer the leadership to the voter with the oldest release, if that is another server.
+
+    Raise `NotLeader` if this server does not lead afterwards.
 
     A founder that does not answer in time is left out, because a majority must be able to begin.
     """
@@ -73,12 +77,13 @@ def _awaits_founding(server: Server, machine: Replicated[Any]) -> bool:
 def encode_at_once(
     machine: Replicated[Any], *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]]
 ) -> bytes | None:
-    """Return `Replicated.encode_call`; None if the machine may be outdated."""
+    """Encode a call without waiting. Return None if this server may not know the active release."""
     try:
         schema, encoded = machine.schema, machine.encode_call(*call)
     except NotUpgraded:
         return None
-    is_valid = schema is not None and schema is machine.schema  # a thread may apply meanwhile
+    # The machine's thread may have activated another schema meanwhile.
+    is_valid = schema is not None and schema is machine.schema
     return encoded if is_valid else None
 
 
@@ -90,8 +95,8 @@ async def encode_call(
 ) -> bytes:
     """Return `Replicated.encode_call`, after a read barrier if the machine may be outdated.
 
-    A server that lags, or has just restarted, may not know the active release. The first command
-    of a new cluster waits until that has recorded its release.
+    A server that lags, or has just restarted, may not know the active release. The first command of
+    a new cluster waits until the leader has recorded the cluster's first release.
     """
     if encoded := encode_at_once(machine, *call):
         return encoded
@@ -135,7 +140,8 @@ async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -
     is_agreed = may_activate_release(server, founding=founding)
     if is_agreed and migrate and machine.active < machine.version:
         await server._upgrade(machine.version, founding=founding)  # noqa: SLF001 - of this package
-    # Some schema is needed at once: else the first command might come from the next release.
+    # A cluster without any schema records ours even without agreement. Otherwise the first command
+    # might come from a newer release, and record a schema that older servers do not understand.
     is_due = is_agreed and machine.active == machine.version and not machine.is_active
     if is_due or machine.schema is None:
         await server.propose(machine.encode_schema())

@@ -81,7 +81,8 @@ async def retry(
         except (Indeterminate, Stopped) as error:
             in_doubt = writes
             is_cut_short = not writes and trio.current_time() >= began + timeout
-            last = last if last and is_cut_short else error  # the earlier one says more
+            # A timeout says less than the error of the attempt before.
+            last = last if last and is_cut_short else error
         except Unavailable as error:
             last = error
         except (TypeError, ValueError, ChangeRefused) as error:

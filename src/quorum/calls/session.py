@@ -83,7 +83,7 @@ class Session:
         """Sequence numbers of commands without a result, lowest first."""
         self._room = trio.lowlevel.ParkingLot()
         self._admitted = 0
-        """Callers that were woken for a place in the window, which no later caller may take."""
+        """The number of callers that were woken but have not run yet. Their places are reserved."""
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """Have a command applied once; return its result. If `patient`, there is no timeout.
@@ -109,7 +109,8 @@ class Session:
             try:
                 waited = await self._begin(waited)
             except Unavailable as error:
-                if not patient or isinstance(error, StateDiffers):  # that needs an operator
+                # Waiting does not help a server whose state differs.
+                if not patient or isinstance(error, StateDiffers):
                     raise
                 waited = 0.0
         timeout = inf if patient else self._timeout
@@ -147,7 +148,11 @@ class Session:
 
     @property
     def _free(self) -> int:
-        """The places in the window that no caller has."""
+        """How many more commands may begin.
+
+        The servers keep the results of only `_window` sequence numbers, counted from the lowest one
+        in flight.
+        """
         return self._window - (self._next + self._admitted - self._lowest_in_flight)
 
     @property
@@ -156,7 +161,7 @@ class Session:
         return next(iter(self._in_flight), self._next)
 
     async def _begin(self, waited: float) -> float:
-        """Register, unless another task does so first; return the seconds waited by then."""
+        """Register the session, or wait for the task that does. Return the total time waited."""
         began = trio.current_time() - waited
         while self._is_registering:
             with trio.move_on_at(began + self._timeout) as wait:
@@ -175,12 +180,12 @@ class Session:
                 )
             finally:
                 self._is_registering = False
-                # All callers go on together. After a failure, the next one takes over.
+                # After a success, wake all waiting callers. After a failure, wake one to try again.
                 self._registered.unpark(count=inf if self.id else 1)
         return trio.current_time() - began
 
     async def _register(self) -> None:
-        """Make one attempt to register with the servers. Extra sessions from retries expire."""
+        """Make one attempt to register. If its reply is lost, the unused session will expire."""
         if self.expired:
             raise FinalError(self._make_expired)
         sent = trio.current_time()
@@ -334,7 +339,8 @@ class LazySession:
     ) -> Any:
         """See `Session.propose`. If a session ends with the command in doubt: `Indeterminate`.
 
-        `via` makes the attempts of this command. A batch appends its calls there.
+        If `via` is given, it replaces `propose` for the attempts of this command. A batch passes an
+        empty command, and appends its calls in `via`, so each attempt omits cancelled calls.
         """
         began = trio.current_time() - waited
         while True:

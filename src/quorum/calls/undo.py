@@ -31,16 +31,16 @@ CLOSE_SECONDS: Final = 1.0
 
 
 class Claims:
-    """The background tasks of one replica or client."""
+    """Runs the background tasks of `do_or_undo` (each a `Claim`) for one replica or client."""
 
     def __init__(self, nursery: trio.Nursery, timeout: float) -> None:
         self.timeout = timeout
         """Seconds after which a caller without a result gets `Indeterminate`."""
         self.room = trio.Semaphore(CLAIMS_MAX)
         self.on_unseen_recovery: Callable[[], None] = lambda: None
-        """Is called if a task got `ClusterRecovered` after its caller had left."""
+        """Called if a task gets `ClusterRecovered` after its caller has stopped waiting."""
         self.nursery = nursery
-        """It also runs the batches of calls, so that an undo can be sent until the end."""
+        """The batches of calls run here too, so that an undo can still be sent while closing."""
         self._running = 0
         self._idle = trio.lowlevel.ParkingLot()
 
@@ -117,7 +117,7 @@ class Claim(Generic[T]):
         )
 
     def abandon(self) -> None:
-        """Undo the action, now or when it has a result, because the caller will not get that."""
+        """Undo the action, now or once it has a result, because no caller will get that result."""
         if not self._is_abandoned:
             self._is_abandoned = True
             if self._answered.is_set():

@@ -1,4 +1,4 @@
-"""Sends the answers to a client's batch in parts, so that no large or slow one holds the others."""
+"""Sends the answers to a batch in parts, so that a large or slow answer does not delay the rest."""
 
 from __future__ import annotations
 

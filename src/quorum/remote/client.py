@@ -81,7 +81,7 @@ class OpenClient:
         )
 
     def call(self, operation: str, *arguments: object) -> RemoteCall[Any]:
-        """Return a call whose result is the server's answer."""
+        """Return a call that sends these plain values, and returns the server's raw answer."""
         return RemoteCall(operation, arguments, lambda answer: answer, self.view)
 
     def connect_again(self) -> AbstractAsyncContextManager[Client]:
@@ -245,7 +245,7 @@ class RemoteWatch(Generic[R]):
         self._query, self._data = query, data
         self._view = View()
         self._seen, self._seen_in = b"", ""
-        """The digest of the last answer, and the cluster that has given it."""
+        """The digest of the last answer, and the ID of the cluster that gave it."""
 
     def next_call(self) -> RemoteCall[R]:
         """Return the call for the next result. After a recovery, that is the current one."""
@@ -294,7 +294,10 @@ class _RemoteSnapshot:
 
 
 class _Fields:
-    """Records the attributes that are read from it; a call returns their names."""
+    """Finds the path in `lambda app: app.stock` by recording attributes.
+
+    Calling it returns them.
+    """
 
     def __init__(self, path: Path) -> None:
         self.__path = path

@@ -13,14 +13,14 @@ from quorum.objects.migrations import is_migration
 from quorum.objects.replicated_object import Replicated, part_of
 
 CACHED_MAX = 1024
-"""Methods whose converters are kept."""
+"""The number of methods whose converters are cached."""
 
 CONTAINER_QUERIES = ("__len__", "__contains__", "__getitem__")
 """The special methods that count as public."""
 
 
 class _Sized:
-    """Gives `len` the name and the annotation with which a client asks for it."""
+    """Stands in for `len`, which has neither the method's name nor an annotation of its result."""
 
     def __len__(self) -> int:
         return 0  # never called: the server finds the method of the replicated class by this name

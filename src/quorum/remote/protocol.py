@@ -99,7 +99,7 @@ def pack_error(number: int, error: Exception) -> bytes:
 
 
 def fields_of(error: Exception) -> list[Any]:
-    """Encode an error. After an unexpected one the request is in doubt."""
+    """Encode an error. Unknown classes become `Indeterminate`, because the outcome is unknown."""
     if isinstance(error, errors.ServerRemoved):
         error = errors.Unavailable(reason_of(error))
     names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
@@ -119,7 +119,7 @@ def result_of(reply: list[Any]) -> Any:
 
 
 def answers_of(answers: object, count: int) -> Iterator[tuple[int, bytes | Exception | None]]:
-    """Decode the answers to a batch of so many calls. Leave out what belongs to no call."""
+    """Decode the answers to a batch of `count` calls. Skip those with an invalid position."""
     for pair in answers if type(answers) is list else ():
         if type(pair) is list and len(pair) == 2 and type(pair[0]) is int and 0 <= pair[0] < count:
             position, answer = pair

@@ -57,17 +57,20 @@ TASK_BYTES: Final = 8 << 10
 """The overhead that is charged for each request in addition to its size."""
 
 SLOW_SECONDS: Final = 1.0
-"""A query that takes longer may have blocked the event loop, and with it the keepalives. Its client
-then gives the connection up, and repeats the read."""
+"""The answer of a query that takes longer than this is kept for a repetition of the read.
+
+Such a query blocks the event loop, and with it the keepalives. So its client may have given up the
+connection, and will ask again.
+"""
 
 HOLD_SECONDS: Final = 0.01
-"""When the queries of a batch have taken so long, their answers are sent, and other tasks run."""
+"""After queries of a batch have run this long, their answers are sent, and other tasks may run."""
 
 BEHIND_CHECK_SECONDS: Final = 1.0
-"""The interval at which a waiting watch looks whether its server has fallen behind."""
+"""Seconds between the checks, during a watch, whether this server still gets new entries."""
 
 SLOW_ANSWERS_MAX: Final = 8
-"""The answers of such queries that are kept, so that a repetition does not run them again."""
+"""How many answers of slow queries are kept (see `SLOW_SECONDS`)."""
 
 
 def accept_clients(
@@ -120,9 +123,10 @@ class Service:
     async def _receive(
         self, connection: Connection, nursery: trio.Nursery, spare: trio.lowlevel.ParkingLot
     ) -> None:
-        """Receive a request, let a spare task receive the next one, and answer this one.
+        """Receive a request, hand the receiving over to a spare task, and answer the request.
 
-        So a request begins at once, and a client that makes one call at a time needs no new tasks.
+        So the answer begins without a task switch. Afterwards this task becomes the spare one, so a
+        client that makes one call at a time needs no new tasks.
         """
         while bodies := await connection.receive():
             for body in bodies[1:]:
@@ -130,7 +134,7 @@ class Service:
             if not spare.unpark():
                 nursery.start_soon(self._receive, connection, nursery, spare)
             await self._answer(connection, bodies[0])
-            bodies.clear()  # they may be large, and this task may wait for long
+            bodies.clear()  # free the requests, which may be large, before this task sleeps
             if spare:
                 return
             await spare.park()
@@ -264,9 +268,12 @@ class Service:
             await answers.add(position, error_of(each) if is_error else each)
 
     async def _validated(self, calls: list[bytes]) -> bytes:
-        """Encode commands anew, as `Replica.do` would. An unknown one would stop all servers.
+        """Decode a client's calls to check them, and encode them for the log.
 
-        A call that would delay or fail the others becomes a gap. The client repeats it alone.
+        A command that the servers do not know would stop all of them if it reached the log.
+
+        A call that would delay or fail the rest of its batch is replaced by `GAP`. The client then
+        sends that call again in a batch of its own.
         """
         machine = self._machine
         if len(calls) == 1:
@@ -297,7 +304,7 @@ class Service:
             raise TypeError(_unreadable(name, error)) from error
 
     async def _read(self, read_id: bytes, calls: list[bytes], answers: Answers) -> None:
-        """Answer a batch of queries after one barrier. In other threads they run side by side."""
+        """Answer a batch of queries after one read barrier; concurrently if `in_thread`."""
 
         async def answer(position: int, call: bytes) -> None:
             result: bytes | Exception | None = None
@@ -305,7 +312,7 @@ class Service:
                 result = await self._look(self._query(call), b"%s%d" % (read_id, position))
             except (CommandFailed, TypeError, ValueError) as error:
                 result = error
-            except Exception:  # another attempt, or another server, may have an answer
+            except Exception:  # leave the answer None, so that the client repeats this query alone
                 if len(calls) == 1:
                     raise
             await answers.add(position, result)
@@ -340,7 +347,7 @@ class Service:
         """Run a query, unless this is the repetition of a slow one."""
         if (kept := self._slow_answers.get(read_id)) is not None:
             return kept
-        self._check_memory()  # one entry or one barrier wakes many readers
+        self._check_memory()  # check again: one entry or barrier can wake many readers at once
         began = perf_counter()
         answer = await self._server.look(partial(self._machine.look, ask))
         if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
@@ -359,7 +366,7 @@ class Service:
             if protocol.digest(answer) != seen:
                 return answer
             self._slow_answers.pop(read_id, None)
-            del answer  # or each waiting watcher would keep a copy that no limit counts
+            del answer  # otherwise each waiting watch would hold memory that no limit counts
             if not await self._wait_for_entry(index + 1, deadline):
                 return None
 
@@ -401,7 +408,10 @@ class Service:
         return ask
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
-        """Keep an answer for a repetition of its read. It is linearizable for that one, too."""
+        """Keep an answer in case its read is repeated.
+
+        That is still linearizable: the query ran between the caller's first attempt and its result.
+        """
         if len(read_id) + len(answer) <= BODY_BYTES_MAX:
             self._slow_answers[read_id] = answer
         if len(self._slow_answers) > SLOW_ANSWERS_MAX:
@@ -418,7 +428,8 @@ class Service:
         """Return a part of this client's snapshot, which is closed after its last part."""
         if connection not in self._backups or self._backups[connection][0] != index:
             raise Unavailable("the connection has changed during the backup")
-        _, snapshot = opened = self._backups.pop(connection)  # so that no other task closes it
+        # Take it out during the read, so that no other task closes it.
+        _, snapshot = opened = self._backups.pop(connection)
         try:
             return await snapshot.read(offset, CHUNK_BYTES)
         finally:

@@ -19,7 +19,7 @@ FAILURE_SECONDS: Final = 5.0
 """The pause after a tick has failed."""
 
 PAUSE_SECONDS_MIN: Final = 0.01
-"""The least time between two ticks, so that one tick serves many expiries."""
+"""The shortest time between two ticks, so that items which expire together share one tick."""
 
 
 async def expire_while_leading(

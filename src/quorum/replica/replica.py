@@ -58,7 +58,7 @@ STAMP_INTERVAL: Final = 5.0
 """The default of `Tuning.stamp_interval` in seconds, for objects that depend on cluster time."""
 
 CONFIRM_SECONDS: Final = 1.0
-"""The interval at which a server confirms that it is current, while watches wait at it."""
+"""Seconds between the read barriers that check this server's contact while watches wait."""
 
 TIMEOUTS_MAX: Final = 30
 """Election timeouts after which a call without success fails, by default."""
@@ -164,7 +164,7 @@ class Replica(Generic[S]):
         )
 
     def _read(self, question: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
-        """Return the call for a machine without a thread. With one, each query needs a task."""
+        """Return the queued read. Only for a state machine that runs in the event loop."""
         return QueuedCall(self._session.reads, lambda _: self._ask(question, args, kwargs))
 
     async def look(
@@ -172,7 +172,8 @@ class Replica(Generic[S]):
     ) -> R:
         """Like `peek`, but outside the event loop if the object is `in_thread`.
 
-        It also waits while this server receives the state that `peek` lacks.
+        If a restarted server is waiting for the leader's state, this waits too, while `peek`
+        raises.
         """
         if not self._look_waits:
             return self._ask(question, args, kwargs)
@@ -258,7 +259,10 @@ class Watch(Generic[R]):
         self._seen: Index = -1
         """The applied index at the last evaluation of the query."""
         self._answers: list[R] = []
-        """A copy of the newest answer, if there is one. The caller may change its own."""
+        """A copy of the last answer, if any.
+
+        It is a copy because the caller may change the answer.
+        """
 
     def __aiter__(self) -> Watch[R]:
         return self
@@ -270,14 +274,18 @@ class Watch(Generic[R]):
             async with watch_turn(self._server):
                 index = self._server.applied_index
                 answer = await self._ask()
-            self._seen = index  # not before, so that a cancelled caller misses nothing
+            # Only after the query, so that a caller cancelled during it misses nothing.
+            self._seen = index
             if self._answers != [answer]:
                 self._answers = [deepcopy(answer)]
                 return answer
 
 
 class LocalClient:
-    """A server's session with its own cluster, opened when it is needed, and again if it ended."""
+    """Sends the calls of a `Replica` through its own server, in batches and in a session.
+
+    The session is opened for the first command, and again if it has ended.
+    """
 
     def __init__(
         self,
@@ -328,14 +336,14 @@ class LocalClient:
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
     async def keep_watches_current(self) -> None:
-        """End the waits of watches when this server is behind, where they would wait for ever."""
+        """Fail the waiting watches if this server loses contact, so they do not wait for ever."""
         while True:
             await sleep(CONFIRM_SECONDS)
             if self.watches:
                 try:
                     await self.read_barrier()
                 except Stopped:
-                    return  # that ends the waits by itself
+                    return  # a stopped server fails the watches itself
                 except QuorumError as error:
                     self.watches.send_away(error)
 

@@ -93,7 +93,8 @@ async def serve(
                 was_cancelled = not isinstance(error, Exception)
                 raise
     except Exception as error:
-        if was_cancelled and exit_on_failure:  # so this is not an error of the block itself
+        # The server has failed and cancelled the block; the block did not raise.
+        if was_cancelled and exit_on_failure:
             text = "%(server)s has failed, and ends its process: %(error)s"
             log_event(ERROR, "exiting", text, server=settings.name, error=str(error))
             os.kill(os.getpid(), signal.SIGTERM)

@@ -27,7 +27,7 @@ from quorumkit.system import lock_file
 LOCK_FILE: Final = "workers.lock"
 
 STANDBY_SECONDS: Final = 0.25
-"""The interval at which a worker looks whether the one with the server has ended."""
+"""Seconds between a worker's attempts to get the lock, which is free once its holder has ended."""
 
 
 @asynccontextmanager
@@ -84,7 +84,8 @@ async def _serve_when_free(
 ) -> None:
     """Run the server as soon as no other worker does, until cancelled.
 
-    The first worker has started only when its server has, so that it fails at once with a mistake.
+    If this worker gets the lock at once, it reports its start only when the server runs. So a
+    mistake in the settings is raised before the `async with` block begins.
     """
     lock = _try_lock(directory)
     if lock is None:

@@ -2,10 +2,12 @@
 
 A short run of entries is applied within the step of the loop that committed it, and all its callers
 are woken together. Longer runs, snapshots and restores go through a task that lets other tasks run
-between slices, so that heartbeats are not late. Effects are always performed in order.
+between slices, so that heartbeats are not late. Effects are always performed in order. A *run* is a
+sequence of consecutive entries, and a *slice* is the part of a run that is applied without a pause.
 
-A machine with a thread of its own gets a short run within the step, too, if a caller here waits.
-If the thread takes long, the task waits for it. Runs that nobody waits for are collected first.
+Some state machines have a thread of their own. If a caller on this server is waiting, the loop
+gives that thread a short run and blocks briefly for the results; if they take longer, the task
+takes over the wait. If no caller is waiting, several runs are collected and passed on together.
 """
 
 from __future__ import annotations
@@ -48,16 +50,21 @@ Order: TypeAlias = Apply | Restore | Snapshot
 """The effects for the state machine."""
 
 SLOW_SECONDS = 0.1
-"""If a run of commands takes longer, the log names it: heartbeats are late meanwhile."""
+"""If a run of commands takes longer, a warning is logged, because it delays heartbeats."""
 
 SLICE_ENTRIES_MAX = 1024
 SLICE_BYTES_MAX = 128 * 1024
-"""Entries, and their bytes, that are applied before other tasks may run. A larger entry is a slice
-of its own. Large entries often contain many commands, so their bytes count, too."""
+"""The limits of one slice, after which other tasks may run.
+
+An entry above the byte limit is a slice of its own. The bytes are limited too, because one large
+entry often contains many commands.
+"""
 
 GATHER_SECONDS = 0.05
-"""While nobody here waits for a machine in a thread, a slice of entries is collected for at most so
-long. A follower then needs fewer calls to the thread, and fewer transactions."""
+"""How long entries are collected for a state machine in a thread, while no caller waits for them.
+
+A follower then needs fewer calls to the thread, and the machine fewer transactions.
+"""
 
 
 class _Started(NamedTuple):
@@ -94,17 +101,20 @@ class Applier:
         self._gathering: trio.CancelScope | None = None
         self._wait_durable = wait_durable
         self.version = 1
-        """The version at `index`."""
+        """The active version of the state machine (`StateMachine.version`) at `index`."""
         self._storage = storage
         self._pending = pending
         self._inbox = inbox
         self._snapshots = snapshots
         self._clock = trio.lowlevel.current_clock()
         self._seconds = 0.0
-        """The time for the commands that are applied, and not yet reported."""
+        """The time spent applying commands since the last report to the snapshot schedule."""
         self._digests = digests
         self._effects: deque[Order | _Started | DigestTaker] = deque()
-        """The effects that wait. The `DigestTaker` among them stands for a digest."""
+        """The queued effects, oldest first.
+
+        A `DigestTaker` in the queue means "take a digest now".
+        """
         self._has_effects = trio.Event()
         self._watchers: list[tuple[Index, int, Waiter]] = []
         """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
@@ -157,7 +167,7 @@ class Applier:
         self._has_effects.set()
 
     async def resume(self, mark: SnapshotMark) -> None:
-        """Begin after this entry, which a machine on disk has already."""
+        """Continue after the entry of this mark, which a state machine on disk already contains."""
         await self._resume_version(mark)
         self.index = mark.index
         if self._digests is not None:
@@ -177,13 +187,16 @@ class Applier:
             await self._restore(mark)
 
     async def replay_run(self, entries: Entries) -> None:
-        """Before the server starts: apply entries that it had applied before."""
+        """Apply again entries that were applied before the restart.
+
+        The server is not running yet.
+        """
         for run in _slices(entries):
             await self._apply(run)
             await trio.lowlevel.checkpoint()
 
     def discard_state(self) -> None:
-        """Show nobody the present state, because it may be wrong. A `Restore` must follow."""
+        """Hide the state from readers, because it may be wrong, until a `Restore` replaces it."""
         self.has_state, self.index = False, 0
         if self._digests is not None:
             self._digests.restored(SnapshotMark())
@@ -200,7 +213,8 @@ class Applier:
             await watcher[2].wait()
         except trio.Cancelled:
             at = bisect_left(self._watchers, watcher)
-            if watcher in self._watchers[at : at + 1]:  # else its entry was applied meanwhile
+            # The watcher is already gone if its entry was applied meanwhile.
+            if watcher in self._watchers[at : at + 1]:
                 del self._watchers[at]
             raise
 
@@ -245,7 +259,7 @@ class Applier:
             self._gathering = None
 
     def _has_room(self) -> bool:
-        """Return whether all that waits is one run of at most a slice."""
+        """Return whether more entries can be gathered: the queue is one run of at most a slice."""
         first = self._effects[0]
         return len(self._effects) == 1 and type(first) is Apply and _is_one_slice(first.entries)
 
@@ -274,13 +288,13 @@ class Applier:
         self._report(entries, await self._host.call(apply, is_awaited=self._is_awaited))
 
     def _apply_in_place(self, entries: Entries) -> Sequence[Any]:
-        """Apply entries, and tell the host. Call this where the machine runs."""
+        """Apply entries, and update `host.index`. Call this in the thread of the state machine."""
         results = self._results(entries)
         self._host.index = entries.last
         return results
 
     def _report(self, entries: Entries, results: Sequence[Any]) -> None:
-        """Tell everybody who waits that the machine has applied these entries."""
+        """Record that these entries are applied, and give the results to the waiting callers."""
         self.index, self.is_settled = entries.last, True
         self._snapshots.schedule.applied(len(results), self._seconds)
         self._seconds = 0.0
@@ -298,7 +312,10 @@ class Applier:
         self._wake_watchers()
 
     def _results(self, entries: Entries) -> Sequence[Any]:
-        """Return one result for each entry; the machine gets only runs of commands."""
+        """Apply entries, and return one result for each.
+
+        Entries that are not commands give None.
+        """
         if entries.only_commands():
             return self._apply_commands(entries)
         results: list[Any] = []
@@ -378,7 +395,11 @@ class Applier:
             self.version = mark.version
 
     async def _install(self, mark: SnapshotMark) -> None:
-        """Perform a `Restore`. What is stored beside the log must never be ahead of the log."""
+        """Perform a `Restore`, once the log has durably adopted the snapshot if that matters.
+
+        A state machine on disk, and the record of applied entries, have files of their own. After a
+        crash, those files must not be ahead of the log.
+        """
         if self._wait_durable and (self._host.directory is not None or not self.has_state):
             await self._wait_durable(mark)
         await self._restore(mark)
@@ -409,7 +430,9 @@ class Applier:
         finally:
             snapshot.close()
         if is_on_disk:
-            with suppress(SnapshotFailed):  # this only frees the space of the full snapshot
+            # The machine's own files have the state now, so a checkpoint can replace the full
+            # snapshot. If that fails, only disk space is wasted.
+            with suppress(SnapshotFailed):
                 await self._storage.save_snapshot(mark, CHECKPOINT)
         self._pending.skipped(mark.index, mark.term)
         if not mark.members.joint:
@@ -436,7 +459,7 @@ class Applier:
         machine = self._machine
         if type(machine).restore_chunks is not StateMachine.restore_chunks:
             put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
-        else:  # a thread would have nothing to do
+        else:  # the machine decodes nothing in advance, so a thread would not help
             put_in_place = partial(machine.restore, await snapshot.read(0, snapshot.size))
         await self._host.call(finish)
 
@@ -465,7 +488,7 @@ def _slices(entries: Entries) -> Iterator[Entries]:
 
 
 def _slice_end(entries: Entries, start: int) -> int:
-    """Return where the slice ends that begins at `start`; both count from the first entry."""
+    """Return the end of the slice that begins at `start`. Both are positions in `entries`."""
     payloads = entries.payloads[start : start + SLICE_ENTRIES_MAX]
     if sum(map(len, payloads)) <= SLICE_BYTES_MAX:
         return start + len(payloads)

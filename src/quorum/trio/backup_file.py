@@ -1,4 +1,4 @@
-"""Backups: files of snapshots (`quorum.storage.snapshot_file`) under names of your own."""
+"""Backups: snapshot files (`quorum.storage.snapshot_file`) at a path that the user chooses."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """What a server does when its `async with` block ends, also by an error or a cancellation.
 
-First a leader hands over, so that the others need not wait for it. Then, when its port is closed,
-the server saves its state in place of the log. So the next start runs no old command again, and
-the code of the commands may be edited meanwhile.
+First a leader transfers its leadership, so that the others need not wait for an election. Then,
+when its port is closed, the server saves a snapshot and deletes the log before it. So the next
+start runs no old command again, and the user may edit the code of the commands meanwhile.
 """
 
 from __future__ import annotations

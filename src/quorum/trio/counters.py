@@ -10,10 +10,10 @@ from attrs import define, field
 from quorum.errors import CommandFailed, QuorumError
 
 LATENCY_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
-"""The upper bounds of the buckets of a `CallMeter` in seconds. A last bucket has no bound."""
+"""The upper bounds of the buckets of a `CallMeter`, in seconds. One more bucket has the rest."""
 
 CANCELLED: Final = BaseException()
-"""Stands for the cancellation of a caller outside trio."""
+"""The error that is recorded when an asyncio task or a thread cancels its call."""
 
 
 @define
@@ -38,7 +38,7 @@ class Counters:
     snapshots_failed: int = 0
     """Transfers without a confirmation; each is repeated."""
     leader_changes: int = 0
-    """Announcements of a different leader than before."""
+    """How often this server has learned of a new leader, including the first one."""
 
 
 @define
@@ -48,10 +48,10 @@ class CallMeter:
     buckets: list[int] = field(factory=lambda: [0] * (len(LATENCY_BOUNDS) + 1))
     seconds: float = 0.0
     errors: dict[str, int] = field(factory=dict)
-    """By name: that of our own error, `CommandFailed`, `Cancelled`, or `Other`."""
+    """The number of errors by the name of their `QuorumError` class, or `Cancelled` or `Other`."""
 
     def record(self, seconds: float, error: BaseException | None = None) -> None:
-        """Count a call that has taken so long."""
+        """Count a call with its duration, and with its error if it failed."""
         self.buckets[bisect_left(LATENCY_BOUNDS, seconds)] += 1
         self.seconds += seconds
         if error is not None:
@@ -62,6 +62,7 @@ class CallMeter:
 def _name_of(error: BaseException) -> str:
     if not isinstance(error, Exception):
         return "Cancelled"
-    if isinstance(error, CommandFailed):  # its class has the name of the application's exception
+    # Its actual class is named after the application's exception.
+    if isinstance(error, CommandFailed):
         return "CommandFailed"
     return type(error).__name__ if isinstance(error, QuorumError) else "Other"

@@ -1,9 +1,11 @@
 """Takes the digests of the state machine that `quorum.core.extensions.comparison` compares.
 
-Servers must choose the same indexes without asking each other. A busy server takes a digest after
-the first entry of each period of cluster time. A period is a power of two of seconds, and long
-enough that digests take little of it. So servers with different periods share the longer ones. A
-quiet server takes a digest at its last entry, which is the same on all servers.
+A digest is a hash of the state after one entry. Servers can compare only digests of the same entry,
+and must choose that entry without asking each other. So a busy server takes a digest after the
+first entry of each period of cluster time. Each server chooses a period that is long compared with
+the time of its digests. Periods are powers of two of seconds, so servers with periods of 2 s and 8
+s still meet every 8 s. A quiet server takes a digest at its last entry, which is the same on all
+servers.
 """
 
 from __future__ import annotations
@@ -32,23 +34,31 @@ from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
 
 TICK_SECONDS: Final = 0.5
-"""A server is quiet if it applies nothing for so long."""
+"""A server counts as quiet if it has applied no entry for this many seconds."""
 
 PERIOD_COSTS: Final = 40
-"""A period lasts at least so many times as long as a digest, which then takes 2.5 % of it."""
+"""A period is at least this many times as long as a digest, so digests take at most 2.5 % of it."""
 
 REST_COSTS: Final = 20
-"""The least pause after a digest, also in a replay of the log, as a multiple of its duration."""
+"""The shortest pause after a digest, as a multiple of the digest's duration.
+
+Unlike the period, it is measured in real time. So it also limits the digests while an old log is
+applied, when cluster time passes quickly.
+"""
 
 REPEAT_COSTS: Final = 1000
 REPEAT_SECONDS_MIN: Final = 5.0
-"""The pause before a quiet server looks again, to find a change that no command has made."""
+"""The pause before a quiet server repeats its digest: at least this multiple of the digest's
+duration, and at least these seconds.
+
+The repetition finds changes that the application has made outside a command.
+"""
 
 OFFLOADED_COST_MIN: Final = 0.2
-"""Seconds that a digest outside the event loop counts at least: a fork slows the parent, too."""
+"""The least cost, in seconds, of a digest outside the event loop. A fork slows the parent too."""
 
 QUICK_SECONDS_MAX: Final = 0.01
-"""No caller waits for a digest of the state if the last one has taken longer."""
+"""If the last digest took longer than this, `take_if_quick` takes none, so no answer is delayed."""
 
 _NOOP: Final = bytes([Kind.NOOP])
 
@@ -73,7 +83,7 @@ class DigestTaker:
         self._every = every
         self._is_needed = is_needed
         self.on_digest: Callable[[Digest], None] | None = None
-        """Is told of each digest that was computed."""
+        """Called with each digest that was computed."""
         self._nursery: trio.Nursery | None = None
         self._index: Index = 0
         self._stamp = 0
@@ -82,14 +92,14 @@ class DigestTaker:
         self._results = 0
         """See `Digest.start` and `Digest.results`."""
         self._due: float = inf
-        """The cluster time at which the next period begins; infinite during the pause."""
+        """The cluster time at which the next period begins; infinite right after a digest."""
         self._taken: Index = 0
         """The index of the newest digest."""
         self._newest: Digest | None = None
         self._changed = False
         """True if anything but no-op entries has followed the newest digest."""
         self._ended = -inf
-        """When the newest digest was complete, on trio's clock; infinite until then."""
+        """When the last digest ended, on trio's clock; infinite while one is running."""
         self._cost = 0.0
         """Seconds that a digest takes."""
         self._inline_cost = 0.0
@@ -205,7 +215,9 @@ class DigestTaker:
                 nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
             elif isinstance(data := self._read(), bytes):
                 self._report(digest, _hash(data))
-                cost = thread_time() - cpu_began  # one slow digest may be a garbage collection
+                # One slow digest may be due to a garbage collection, so the faster of the last two
+                # counts.
+                cost = thread_time() - cpu_began
                 self._cost, self._inline_cost = min(cost, self._inline_cost), cost
             else:
                 nursery.start_soon(self._finish, digest, partial(_hash, _cancellable(data)), began)
@@ -246,7 +258,7 @@ class DigestTaker:
 
 
 def _hash(data: SnapshotData) -> bytes:
-    """Return the hash of the bytes, whatever their chunks."""
+    """Return the hash of the bytes. It does not depend on how they are split into chunks."""
     hashed = blake2b(digest_size=DIGEST_BYTES)
     for chunk in (data,) if isinstance(data, bytes) else data:
         hashed.update(chunk)
@@ -258,7 +270,7 @@ def _join(data: SnapshotData) -> bytes:
 
 
 def _cancellable(chunks: Iterable[bytes]) -> Iterable[bytes]:
-    """Yield the chunks in a thread of trio, until its task is cancelled."""
+    """Yield the chunks in a worker thread; raise `Cancelled` once the waiting task is cancelled."""
     for chunk in chunks:
         trio.from_thread.check_cancelled()
         yield chunk

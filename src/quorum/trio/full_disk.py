@@ -17,7 +17,7 @@ from quorum.trio.snapshot_taker import SnapshotTaker
 async def compact_log(
     core: Raft, applier: Applier, snapshots: SnapshotTaker, config: Config, full: DiskFull
 ) -> None:
-    """Take a snapshot that replaces all of the log, or raise `full` if there can be none.
+    """Take a snapshot that replaces the whole log. Raise the error `full` if that is impossible.
 
     Only whole segments can be deleted, so this first waits until the last entries are applied.
     """

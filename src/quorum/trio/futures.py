@@ -19,7 +19,11 @@ class Waiter(Future):
     """The result that one caller waits for: in a task, or in a callback."""
 
     _task: trio.lowlevel.Task | None = None
-    """The task that called `wait`. Trio clears its `custom_sleep_data` when the sleep ends."""
+    """The task that called `wait`.
+
+    Its `custom_sleep_data` is this object while it sleeps here. Trio clears that attribute when the
+    task wakes up, which shows whether a cancellation has already woken it.
+    """
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
@@ -27,14 +31,15 @@ class Waiter(Future):
             return _after_checkpoint(self._early)
         self._task = task = current_task()
         task.custom_sleep_data = self
-        # Awaited by the caller: a coroutine of our own here would cost each of them 5 % more.
+        # `wait` is not a coroutine itself, because that would make each request 5 % slower.
         return suspend()
 
     def _complete(self, result: Any) -> None:
-        # It does not call the base class, because that would cost each callback a call more.
+        # This repeats the logic of the base class, to save one function call for each result.
         task = self._task
         if task is not None:
-            if task.custom_sleep_data is self:  # else it was cancelled
+            # Skip a task that a cancellation has already woken.
+            if task.custom_sleep_data is self:
                 reschedule(task, result)
         elif self._callback is not None:
             self._callback(result)
@@ -43,10 +48,10 @@ class Waiter(Future):
 
 
 class SharedWaiter(SharedFuture):
-    """The result that several tasks wait for. A task costs less here than a `Waiter` of its own."""
+    """One result for several tasks. That is cheaper than a `Waiter` for each task."""
 
     _early: Any = None
-    """The outcome, for a lone caller whose request ended before it began to wait."""
+    """The outcome, kept for a caller whose request ended before it called `wait`."""
 
     def __init__(self) -> None:
         self._tasks: list[trio.lowlevel.Task] = []
@@ -65,7 +70,8 @@ class SharedWaiter(SharedFuture):
         SharedFuture.settle(self, result)
         self._early = shared = self._result
         for task in self._tasks:
-            if task.custom_sleep_data is self:  # else it was cancelled
+            # Skip a task that a cancellation has already woken.
+            if task.custom_sleep_data is self:
                 reschedule(task, shared)
 
     def fail(self, error: MakeError) -> None:

@@ -4,9 +4,10 @@ This batches events automatically: all events that arrive while the loop is busy
 yields, go into the same batch. The queue needs no limit of its own, because each reader adds one
 chunk per turn of trio's scheduler, and the loop takes one batch per turn.
 
-A cancel scope for each wait would be a sixth of the cost of a single proposal. Instead one task
-waits for the deadline. A postponed deadline moves its timer only when that more than doubles the
-time that is left. So the timer of a busy server is rarely moved, and rarely fires early.
+The loop also has to wake at the core's deadline. A cancel scope around each wait would add a sixth
+to the cost of a single proposal, so one separate task (`run`) sleeps until the deadline instead. A
+busy server postpones its deadline all the time. The timer follows only if that more than doubles
+the time left; if it fires too early, `run` simply sets it again.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Inbox:
         self.wake()
 
     def wake(self) -> None:
-        """Wake the loop for events here, or for work elsewhere."""
+        """Wake the loop, for events in this queue or for requests in `quorum.pending`."""
         self.has_work = True
         if self._taker is not None:
             trio.lowlevel.reschedule(self._taker, NO_RESULT)

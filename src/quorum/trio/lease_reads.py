@@ -1,8 +1,9 @@
 """Reads under the leader's lease that return without suspending the caller (thesis 6.4.1).
 
-The core says for which index, and until when, a read needs neither messages nor the state machine.
-That stays true until its next step. A caller that never suspends would keep all other tasks from
-running, so there is a budget for such reads. When it is spent, readers wait for the next step.
+The core says until when its lease lasts, and at which index the state machine can be read at once.
+That answer stays valid until the core's next step, so it is cached here. A caller that reads in a
+loop and never suspends would keep all other tasks from running, so there is a budget for such
+reads. When the budget is spent, reads go through the core, which suspends their callers.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class LeaseReads:
         return self._index if now < self._until and self._reads <= READS_MAX else None
 
     def reset(self) -> None:
-        """Discard the core's answer, because it takes a step."""
+        """Discard the cached answer and renew the budget, because the core is about to step."""
         self._reads = 0
 
     def close(self) -> None:

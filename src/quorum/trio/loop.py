@@ -72,11 +72,11 @@ from quorum.trio.storage_writer import StorageWriter
 from quorumkit.errors import first_error
 
 DURABLE_POLL_SECONDS = 0.01
-"""How often the applier looks whether the log has adopted the snapshot that it is to restore."""
+"""Seconds between two checks whether the log has durably adopted the leader's snapshot."""
 
 
 class Loop:
-    """One core and everything that it is connected to; the `Receiver` of its link."""
+    """Connects one core to its storage, state machine and link. It is the link's `Receiver`."""
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class Loop:
         check: int = 0,
         code: Mapping[str, int] | None = None,
     ) -> None:
-        """With the `code` of the machine's commands, the loop records what it applies."""
+        """`code` has a checksum for each command. If it is given, a `Recorder` is created."""
         statistics = core.statistics()
         self.id: NodeId = statistics.id
         self.core = core
@@ -172,7 +172,10 @@ class Loop:
         nursery.start_soon(self.supervise, self._search)
 
     def shield(self, *, is_on: bool) -> None:
-        """Let all parts go on when the server's block is cancelled, or end that."""
+        """Protect all tasks of the loop from cancellation, or end that protection.
+
+        A leader whose `async with` block is cancelled needs them to transfer its leadership.
+        """
         self._is_shielded = is_on
         for scope in self._scopes:
             scope.shield = is_on
@@ -199,13 +202,13 @@ class Loop:
             self.inbox.put(SearchEnded(*await self.links.find_cluster(founders) or ()))
 
     async def supervise(self, part: Callable[[], Awaitable[None]]) -> None:
-        """Run a part; when it fails, the server stops."""
+        """Run one of the server's tasks. If it raises an exception, stop the server."""
         try:
             with trio.CancelScope(shield=self._is_shielded) as scope:
                 self._scopes.append(scope)
                 await part()
         except* Exception as errors:  # noqa: BLE001 - raised again by open_server
-            self._fail(errors)  # the group may also have had a cancellation
+            self._fail(errors)  # `except*` catches the errors even if a cancellation came with them
 
     def _fail(self, error: Exception) -> None:
         if self.failure is None:
@@ -245,8 +248,9 @@ class Loop:
         self.applier.hurry()
         if self._idle and self.pending.has_lone_caller() and not self.inbox.has_work:
             self._deliver(self.pending.gather())
-            # If the request has finished already, wake the loop so that the next ones are batched.
-            # Otherwise each caller would seem to be the only one.
+            # If the request is still pending, its reply will wake the loop. If it has finished
+            # already, wake the loop now, so that the next requests are batched. Otherwise each of
+            # many callers would seem to be the only one, and get a step of its own.
             if len(self.pending):
                 return
         self.inbox.wake()
@@ -273,7 +277,7 @@ class Loop:
             effects = self.core.step(events, now=now)
             self.counters.steps += 1
             events = self._perform(effects, orders) if effects else ()
-            if orders and not events:  # last, so that no reply waits for the state machine
+            if orders and not events:  # apply last, so that no message waits for the state machine
                 events, orders = self._run_machine(orders), []
             if not events:
                 break
@@ -281,7 +285,10 @@ class Loop:
         self._idle = True
 
     def _perform(self, effects: Sequence[Effect], orders: list[Order]) -> Sequence[Event]:
-        """Perform effects, or add them to `orders`; return the event of a write that is done."""
+        """Perform effects, and return the `Persisted` event if the write is already durable.
+
+        Effects for the state machine are only appended to `orders`, which the caller performs last.
+        """
         sends: list[Send] = []
         persist: Persist | None = None
         for effect in effects:  # comparing types is much faster than `match`
@@ -336,11 +343,13 @@ class Loop:
     def _announce(self, new: Announce) -> None:
         old = self.announced
         if old.leader is not None and (old.leader, old.term) != (new.leader, new.term):
-            self.pending.doubt(trio.current_time())  # the leader that appended them is gone
+            # The leader that appended the pending commands is gone, so their outcome is in doubt.
+            self.pending.doubt(trio.current_time())
         statistics = self.core.statistics()
         if old.role is not Role.LEADER and statistics.removed:
             self.pending.server_removed()
-        if statistics.stalled and len(statistics.members.voters) > 1:  # else none can do better
+        # A sole voter has no other server to send its callers to.
+        if statistics.stalled and len(statistics.members.voters) > 1:
             self.pending.disk_stalled()
         if new.role is not Role.LEADER:
             self._sender.cancel()
@@ -398,11 +407,12 @@ class Loop:
         self.inbox.put(PeerStopped(peer))
 
     async def export(self) -> tuple[SnapshotMark, StoredSnapshot]:
-        """Make a full snapshot of a machine on disk, at an entry that the log continues."""
+        """Copy a state machine on disk into a snapshot, from which a follower can join the log."""
         while True:
             await self.applier.wait(self.core.snapshot_mark.index)
             index, write = await self.host.begin_export()
-            if index >= self.core.snapshot_mark.index:  # else the leader's snapshot has arrived
+            # Try again if a snapshot from the leader has replaced the log meanwhile.
+            if index >= self.core.snapshot_mark.index:
                 return self.core.mark_at(index), await write()
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:

@@ -1,11 +1,11 @@
 """Decides where a state machine runs, and where it keeps its state.
 
-An ordinary machine runs in the event loop, and its snapshots are in the storage. One that is
-`in_thread` has a thread of its own, which makes all calls in order.
+An ordinary machine runs in the event loop, and its snapshots are in the storage. A machine that
+sets `in_thread` has a thread of its own, which runs all calls to it in order.
 
-One that is `OnDisk` has a thread too, and keeps its state in a folder of the data directory. In
-place of a snapshot the storage gets a *checkpoint*: a few bytes that say that the machine has made
-the state at this mark durable. Two rules make each crash safe:
+A machine that is `OnDisk` has a thread too, and keeps its state in a folder of the data directory.
+In place of a snapshot the storage gets a *checkpoint*: a few bytes which say that the machine's own
+files durably contain the state up to this entry. Two rules make each crash safe:
 
 1. The machine is synced before a checkpoint is saved, so the log has all entries that it may lose.
 2. The machine gets entries and snapshots only when they are durable in the storage, so it is never
@@ -46,10 +46,13 @@ ON_DISK_DEFAULTS: Final = {
     "snapshot_bytes": 16 << 20,
     "unapplied_bytes_max": 32 << 20,
 }
-"""Replace the defaults of `Config`. Checkpoints are cheap, so the log in memory can be short."""
+"""Defaults of `Config` for a machine on disk. Checkpoints are cheap, so the log can be short."""
 
 SHORT_SECONDS: Final = 0.005
-"""The event loop blocks so long for a call. That saves a wake-up, and leaves the GIL to it."""
+"""How long the event loop blocks for a call in the machine's thread, before it awaits the call.
+
+Blocking saves a wake-up of the loop, and the thread need not compete for the GIL.
+"""
 
 CLOSE_SECONDS_MAX: Final = 10.0
 """Seconds that a stopping server waits for its machine's thread."""
@@ -58,7 +61,10 @@ READERS_MAX: Final = 8
 """Reads that may be queued in the machine's thread, ahead of a command. Other reads wait."""
 
 WATCHERS_MAX: Final = 2
-"""Watches whose queries run at once in threads. Each write wakes all, and other reads must pass."""
+"""How many watches may run their queries in the machine's thread at once.
+
+Each write wakes all watches. Without this limit they would fill the queue ahead of other reads.
+"""
 
 _REPAIR: Final = (
     "Restore the directory as a whole. Or, if a majority of the servers is sound, move it away and "
@@ -77,7 +83,10 @@ class MachineHost:
             )
         self.machine = machine
         self.index: Index = 0
-        """The last entry that a machine on disk has. Only its thread changes this."""
+        """The last entry that a machine on disk has applied.
+
+        Only the machine's thread sets this.
+        """
         self.directory: Path | None = None
         """The folder of a machine on disk; None if its snapshots are in the storage."""
         self.observer = OBSERVER.get()
@@ -91,7 +100,7 @@ class MachineHost:
     # Start and stop.
 
     async def open(self, storage: Storage) -> None:
-        """Open a machine on disk. The storage is loaded, so this process has the directory."""
+        """Open a machine on disk. Load the storage first, because that locks the data directory."""
         if self._on_disk is None:
             return
         self.directory = getattr(storage, "state_directory", None)
@@ -124,7 +133,10 @@ class MachineHost:
         return evolve(config, **{n: v for n, v in ON_DISK_DEFAULTS.items() if n in unchanged})  # type: ignore[arg-type]
 
     def mark_in(self, found: Recovered) -> SnapshotMark | None:
-        """Return the machine's place in this log; None if it is new, or needs the snapshot."""
+        """Return the mark of the last entry that a machine on disk has applied.
+
+        Return None if the machine is in memory, is empty, or is older than the storage's snapshot.
+        """
         if self.directory is None:
             return None
         if self.index > found.entries.last:
@@ -155,7 +167,8 @@ class MachineHost:
     async def call(self, function: Callable[[], T], *, is_awaited: bool = True) -> T:
         """Call a function where the machine runs, after all calls that were made before.
 
-        Unless a caller awaits it, the event loop does not block: a follower's replies come first.
+        With `is_awaited`, the event loop blocks for up to `SHORT_SECONDS` to get the result sooner.
+        Pass False if no caller waits for it, so that a follower's replies are not delayed.
         """
         if self.thread is None:
             return function()
@@ -171,7 +184,7 @@ class MachineHost:
             return await self.thread.start(function).result()
 
     def watch_turn(self) -> AbstractAsyncContextManager[None]:
-        """Return the context in which a watch repeats its query."""
+        """Return the context manager that a watch holds while it runs its query: `WATCHERS_MAX`."""
         return nullcontext() if self.thread is None else self._watchers
 
     # Machines on disk.
@@ -200,7 +213,7 @@ class MachineHost:
             )
 
     async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
-        """Fix the state of a machine on disk; return its index, and a function that copies it."""
+        """Freeze a view of a machine on disk; return its index, and a function that copies it."""
         machine, directory = self._on_disk, self.directory
         assert machine is not None
         assert directory is not None
@@ -230,7 +243,7 @@ def _exporting(directory: Path) -> Iterator[None]:
 
 
 class _Exported:
-    """A `StoredSnapshot` in a file without a name, whose space is freed when it is closed."""
+    """A `StoredSnapshot` in a file that is open but deleted, so closing it frees its space."""
 
     def __init__(self, write: Callable[[Path], None], path: Path) -> None:
         try:

@@ -15,7 +15,7 @@ from quorum.machine.state_machine import StateMachine
 
 
 class Observer(Protocol):
-    """Is told of each change of one server's machine, before any caller is. It must not raise."""
+    """Sees each change of one server's state machine before any caller does. It must not raise."""
 
     def applied(self, machine: StateMachine, entries: Entries, results: Sequence[Any]) -> None:
         """Note entries of any kind that the server has applied."""

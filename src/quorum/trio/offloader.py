@@ -1,8 +1,9 @@
 """Reads the whole state of a large machine outside the event loop, so that heartbeats continue.
 
-Commands change such a state in place (see `is_large`). A forked child process sees it as it was,
-so commands continue meanwhile. Where forking is switched off or unsafe, a thread reads the state
-itself, and no command is applied until it is done.
+Commands change such a state in place (see `is_large`), so it cannot be read while they run. A
+forked child process has its own copy of the state, so commands can continue in the parent. Where
+forking is switched off or unsafe, a thread reads the original, and no command is applied until the
+thread is done.
 """
 
 from __future__ import annotations

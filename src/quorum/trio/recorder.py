@@ -1,7 +1,8 @@
-"""Records what a server has applied, before anybody sees it, for `replay_check` after a crash.
+"""Records what a server has applied, so that `replay_check` can verify the replay after a crash.
 
-Results alone prove little, because many commands return None. So the record also has a digest of
-the state. While the state is small and writes are few, that digest is taken before each answer.
+The record is written before any caller gets a result. It has a checksum of the results, but that
+alone proves little, because many commands return None. So the record also has a digest of the
+state. While the state is small and writes are few, that digest is taken before each answer.
 Otherwise the record gets the digests that the `DigestTaker` takes about a second after a write.
 """
 
@@ -20,8 +21,11 @@ from quorum.trio.digest_taker import DigestTaker
 
 BUDGET_BYTES_MAX: Final = 1 << 20
 BUDGET_BYTES_PER_MILLISECOND: Final = 256
-"""The digests before answers are limited by a token bucket of their bytes, which is refilled by
-cluster time. That is about 2 % of a processor, and it keeps simulations deterministic."""
+"""A token bucket limits the digests that are taken before answers: its size, and its refill rate.
+
+Each digest takes as many tokens as it hashes bytes. The rate amounts to about 2 % of a processor.
+It counts cluster time instead of real time, which keeps simulations deterministic.
+"""
 
 DIGEST_COST_BYTES: Final = 4096
 """What each digest costs in addition to its bytes."""
@@ -31,7 +35,7 @@ CHANGES_STATE: Final = frozenset({Kind.COMMAND, Kind.VERSION})
 
 
 async def load_record(storage: Storage, server_id: ServerId) -> AppliedRecord | None:
-    """Return the record of the last run, unless the directory's other files were replaced."""
+    """Return the record from before the restart; None if it is missing or of another server ID."""
     if not isinstance(storage, KeepsAppliedRecord):
         return None
     record = unpack_record(await storage.load_applied())
@@ -52,11 +56,11 @@ class Recorder:
         self.has_own_code = any(code.values())
         """False if all commands are those of the library, which the application cannot edit."""
         self.is_recording = False
-        """False until the state is known to be right. Until then the old record is evidence."""
+        """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._server_id = digests, server_id
         self._storage = storage if isinstance(storage, KeepsAppliedRecord) else None
         self._snapshots: deque[Digest] = deque(maxlen=2)
-        """The sums of results at the newest snapshots, from one of which a replay will begin."""
+        """The checksums of results at the two newest snapshots. A replay begins at one of them."""
         self._state: Digest | None = None
         """The newest digest of the state."""
         self._changed = 0
@@ -77,7 +81,7 @@ class Recorder:
         self._state, self._changed, self._term = None, 0, mark.term
 
     async def begin(self, led_term: Term = 0) -> None:
-        """Replace the old record: from now on this code answers for the state."""
+        """Replace the old record, and start recording. Call this once the state is trusted."""
         self.is_recording = True
         if not self._snapshots:
             self._snapshots.append(Digest(0, b""))
@@ -131,7 +135,7 @@ class Recorder:
         return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted)
 
     def _take_digest(self) -> None:
-        """Take a digest in the event loop, if that is quick. Otherwise pause for seconds."""
+        """Take a digest now if that is quick. Otherwise overdraw the budget, to stop trying."""
         if (taken := self._digests.take_if_quick()) is None:
             self._budget -= 2 * BUDGET_BYTES_MAX
         else:

@@ -76,7 +76,7 @@ async def finish_recovery(
     mark = _first_mark(found)
     if mark is None:
         return found
-    is_told = host.index == mark.index  # a machine on disk, before a crash
+    is_told = host.index == mark.index  # a machine on disk got this far before a crash
     if not is_told:
         inbox = Inbox()
         taker = SnapshotTaker(host, storage, Offloader(fork=False), inbox, Counters())
@@ -84,7 +84,8 @@ async def finish_recovery(
 
     def tell() -> SnapshotData:
         if not is_told:
-            Context().run(host.machine.after_recovery, mark.index, mark.stamp)  # as for commands
+            # In an empty context, like commands.
+            Context().run(host.machine.after_recovery, mark.index, mark.stamp)
         host.sync(mark.index)
         return host.machine.snapshot() if host.directory is None else CHECKPOINT
 

@@ -1,16 +1,16 @@
 """Brings a restarted server back to the state that it had, and checks that it is the same state.
 
-The state is a snapshot plus the commands after it. After a crash those commands run again, and if
-their code was edited meanwhile, they may do something else than what their callers were told. So
-the server compares its replay with the `AppliedRecord` before it does anything else. It does not
-trust the replay if
+The state is a snapshot plus the commands after it. After a crash those commands run again. If their
+code was edited meanwhile, they may now have another effect than the one that their callers were
+told of. So the server compares its replay with the `AppliedRecord` before it does anything else. It
+does not trust the replay if
 
 1. the state differs from the recorded digest,
 2. the commands after that digest give other results, or
 3. a command was edited, and the log has commands after that digest. This includes those that this
    server has never applied, because another server may have acknowledged them.
 
-Nor does it trust the replay if a majority had another state when it stopped.
+Nor does it trust the replay if its state differed from the majority's when it stopped.
 
 Such a server takes the state from the leader (`quorum.core.extensions.repair`), and cannot lead
 until then. A majority has each acknowledged command in its log. So if all servers were killed and
@@ -41,7 +41,8 @@ PATIENCE_TIMEOUTS: Final = 20
 def without_tail(found: Recovered) -> Recovered:
     """Drop the entries that the snapshot covers, so that no other server gets and applies them.
 
-    An earlier release may have applied them. A follower that needs them gets the snapshot instead.
+    An earlier release may have applied these entries, and the present code could give another
+    result. A follower that needs them gets the snapshot instead.
     """
     entries = found.entries.slice(found.mark.index + 1, found.entries.last + 1)
     return evolve(found, entries=entries, base_term=found.mark.term)
@@ -57,7 +58,7 @@ def applied_index_of(record: AppliedRecord | None, found: Recovered) -> Index:
 
 
 async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> str:
-    """Apply again what was applied before; return why that cannot be trusted, or an empty text.
+    """Replay the log. Return the reason to distrust the result, or an empty string if none.
 
     Raises:
         MachineFailed: it cannot be trusted, and the cluster has no other server.
@@ -106,7 +107,8 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
             if state != recorded.state:
                 return _differs(proven, recorded.index, "another state")
             proven, gaps = recorded.index, set()
-        # The two sums may have begun at different snapshots, so only their gap must be constant.
+        # The recorded sum of results and ours may have begun at different snapshots. So they need
+        # not be equal, but their difference must be the same at each digest.
         gaps.add((recorded.results - loop.digests.position().results) % 2**64)
     if len(gaps) > 1:
         return _differs(proven, applied, "other results")

@@ -81,11 +81,11 @@ class Server:
         self._pending = loop.pending
         self._meters = {"do": CallMeter(), "read": CallMeter()}
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
-        """Lets a layer that manages the members add what only it knows to `statistics`."""
+        """A hook for `catalog`, which manages the members itself, to amend `statistics`."""
         self.before_proposal: Callable[[bytes], None] | None = None
-        """Lets a layer above the state machine refuse the command of `propose`."""
+        """A hook that sees each command of `propose` first, and may raise to refuse it."""
         self.before_upgrade: Callable[[], Awaitable[object]] | None = None
-        """Lets a layer above the state machine prepare for `upgrade`, or refuse it."""
+        """A hook that is awaited before `upgrade`, and may raise to refuse it."""
 
     # Requests.
 
@@ -140,8 +140,8 @@ class Server:
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function between two runs of commands, and return its result.
 
-        So it sees the state machine at one moment. If the machine is `in_thread`, it runs outside
-        the event loop, and may be slow. After `read_barrier` the read is linearizable.
+        So the function sees a consistent state. If the machine is `in_thread`, the function runs
+        outside the event loop, and may be slow. After `read_barrier` the read is linearizable.
         """
         if not self._loop.applier.has_state:
             await self.wait_applied(1)
@@ -151,7 +151,8 @@ class Server:
         try:
             return await self._loop.host.look(function)
         except Exception:
-            self._pending.raise_if_closed()  # the stop has interrupted the function
+            # If a stop has interrupted the function, report the stop instead.
+            self._pending.raise_if_closed()
             raise
 
     async def change_members(self, members: Members, *, expected: Index | None = None) -> Index:
@@ -274,13 +275,14 @@ class Server:
     async def take_snapshot(self, *, keep_tail: bool = True) -> Index:
         """Save the state now, as of the last entry applied here; return the index of that entry.
 
-        The log before it is deleted, up to `Config.tail_entries`, so this server restarts quickly
-        afterwards. Without `keep_tail` all of it is. Raise `SnapshotFailed` if the state cannot be
-        saved, and `Stopped`.
+        The log before that entry is deleted, so this server restarts quickly afterwards. The last
+        `Config.tail_entries` entries are kept for followers that lag, unless `keep_tail` is false.
+        Raise `SnapshotFailed` if the state cannot be saved, and `Stopped`.
 
-        A large state needs its time, so the timeout of `open_server` does not apply. But this
-        raises `DiskStalled` if a write of the log stalls, or if the disk keeps the snapshot for
-        five times `Config.disk_grace` plus a second for each MiB. It may still be saved later.
+        A large state takes long to save, so the timeout of `open_server` does not apply. But this
+        raises `DiskStalled` if a write of the log stalls, or if the disk needs longer for the
+        snapshot than five times `Config.disk_grace` plus a second for each MiB. The snapshot may
+        still be saved later.
         """
         self._pending.raise_if_closed()
         if self.statistics().stalled:
@@ -293,7 +295,8 @@ class Server:
             if not keep_tail:
                 self._loop.snapshots.drop_through = self.applied_index
             index: Index = await self._loop.snapshots.request().wait()
-        while self.statistics().snapshot_index < index:  # until the next turn of the loop
+        # The core learns of the snapshot in the next turn of the loop.
+        while self.statistics().snapshot_index < index:
             self._pending.raise_if_closed()
             await trio.lowlevel.checkpoint()
         return index
@@ -434,7 +437,7 @@ def _check_new_address(members: Members, old: NodeId | None, address: str) -> No
 
 
 def _with_own_address(members: Members, own_address: str | None) -> Members:
-    """Give the only member its present address, if it was founded with one for its own machine."""
+    """Replace the sole member's loopback or wildcard address, which a new server could not dial."""
     (name,) = members.everyone
     host = dict(members.addresses).get(name, "").rpartition(":")[0].strip("[]")
     if own_address is None or host not in (*WILDCARDS, "127.0.0.1", "::1", "localhost"):
@@ -530,7 +533,7 @@ def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
 
 
 async def _warn_without_leader(server: Server, seconds: float) -> None:
-    """Log a warning, with the likely reason, whenever there has been no leader for so long."""
+    """Log a warning, with the likely reason, whenever there has been no leader for `seconds`."""
     with suppress(QuorumError):  # until the server stops
         seen = await server.wait_role_change()
         while True:
@@ -555,7 +558,7 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
             "cluster",
             server=statistics.id,
         )
-    elif not statistics.removed:  # that was announced
+    elif not statistics.removed:  # a removed server has already logged why it has no leader
         log_event(
             WARNING,
             "no_leader",
@@ -577,7 +580,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     random: Random,
     check: int,
 ) -> tuple[Loop, str]:
-    """Load the storage, and make the loop. Also return why its replay is distrusted, if it is."""
+    """Load the storage, and return the loop and the reason to distrust its replay, if any."""
     machine, found = host.machine, await storage.load()
     await host.open(storage)
     recovered = await finish_recovery(id, host, storage, found)

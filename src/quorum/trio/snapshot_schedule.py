@@ -1,7 +1,8 @@
-"""Asks for a snapshot when the log has become expensive to apply, as a restart would have to.
+"""Asks for a snapshot when replaying the log after a restart would take too long.
 
-The core only bounds the log's bytes, because it has no clock. Here the times are measured, with
-trio's clock. That stands still while a simulation computes, so simulations stay deterministic.
+The core limits only the size of the log, because it cannot measure how long commands take. This
+module measures that with trio's clock. In a simulation that clock stands still during computations,
+so the simulation stays deterministic.
 """
 
 from __future__ import annotations
@@ -17,15 +18,21 @@ from quorum.trio.inbox import Inbox
 
 REPLAY_SECONDS_MIN: Final = 1.0
 REPLAY_SNAPSHOTS: Final = 2
-"""A snapshot is due when the entries after the last one have taken at least so long, and as long as
-so many snapshots. This bounds both the time of a restart and the share of snapshots in the work."""
+"""A snapshot is due when applying the entries since the last one has taken both this many seconds,
+and this many times as long as a snapshot.
+
+That limits both the time of a restart and the share of time that is spent on snapshots.
+"""
 
 ENTRY_SECONDS: Final = 10e-6
-"""What each entry counts in addition, because a restart must read it and memory must hold it."""
+"""A fixed cost that is added for each entry, because a restart must also read and hold it."""
 
 TURN_SECONDS_MIN: Final = 0.25
-"""A snapshot is due on all servers at about the same time. So each waits for those before it: for
-each, as long as its own last snapshot took, and at least so long."""
+"""The shortest turn. A snapshot is due on all servers at about the same time, so they take turns.
+
+A server waits one turn for each server before it. A turn lasts as long as the waiting server's own
+last snapshot took.
+"""
 
 
 class SnapshotSchedule:
@@ -56,11 +63,12 @@ class SnapshotSchedule:
         if is_saved and self._began is not None:
             self._snapshot_seconds = trio.current_time() - self._began
         self._began, self._is_requested = None, False
-        if is_saved and self._is_due():  # the entries since it began may have been the last ones
+        # Enough entries came during the snapshot, and no more may follow.
+        if is_saved and self._is_due():
             self._due.set()
 
     def restored(self, seconds: float) -> None:
-        """Note that a snapshot has replaced the state. Saving it takes about as long."""
+        """Note a restore. Its duration is the estimate for the next snapshot."""
         self._replay_seconds, self._snapshot_seconds = 0.0, seconds
 
     async def run(self) -> None:

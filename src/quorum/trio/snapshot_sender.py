@@ -21,7 +21,7 @@ from quorum.trio.inbox import Inbox
 from quorum.trio.snapshot_taker import SnapshotTaker
 
 EXPORT_ATTEMPTS = 3
-"""Transfers of one export, each of which resumes the one before, until a new export is made."""
+"""How often one export is sent before a new one is made. Each attempt resumes the last one."""
 
 EXPORT_PAUSE_SECONDS = 1.0
 """The pause after each failure with an export, because a new one is expensive."""
@@ -62,7 +62,7 @@ class SnapshotSender:
         self.inbox.put(SnapshotSent(order.to, sent or order.mark, ok))
 
     async def _send(self, order: SendSnapshot) -> SnapshotMark | None:
-        """Return the mark of the snapshot that has arrived; None after a failure."""
+        """Send a snapshot. Return its mark if the follower has it, and None after a failure."""
         message = InstallSnapshot(order.term, order.round, order.mark)
         try:
             if self.export is not None:
@@ -99,7 +99,7 @@ class SnapshotSender:
         return await self.links.send_snapshot(to, message, snapshot)
 
     async def _open_snapshot(self, mark: SnapshotMark) -> StoredSnapshot:
-        """Open a snapshot; if it is damaged, replace it first: the state in memory is valid."""
+        """Open a snapshot. If it is damaged, take a new one from the state in memory, and raise."""
         try:
             return await self.storage.open_snapshot(mark)
         except StorageError as error:

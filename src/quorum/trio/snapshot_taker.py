@@ -38,15 +38,16 @@ RETRY_SECONDS_MAX = 600.0
 """Pause before a snapshot that failed is taken anew; it doubles with each failure in a row."""
 
 SLOW_SECONDS = 0.1
-"""If the event loop is blocked for longer, the log says so: heartbeats are late meanwhile."""
+"""If a snapshot blocks the event loop for longer, a warning is logged: it delays heartbeats."""
 
 DISK_GRACES = 5
 DISK_BYTES_PER_SECOND = 1 << 20
-"""The disk has stalled if it keeps a snapshot for so many times `Config.disk_grace`, and in
-addition for as long as its bytes take at this rate."""
+"""The disk counts as stalled if a snapshot takes longer than this multiple of `Config.disk_grace`,
+plus the time for its bytes at this rate.
+"""
 
 CHECKPOINT_BYTES = 64 << 20
-"""The sync of a machine on disk, whose size is unknown, gets the time of so many bytes."""
+"""The size that is assumed for the sync of a machine on disk, whose real size is unknown."""
 
 
 @frozen(eq=False)
@@ -89,9 +90,12 @@ class SnapshotTaker:
         """Callers of `request` for whom no snapshot has begun."""
         self._requested = trio.Event()
         self.drop_through: Index | None = None
-        """If set, no tail is kept until a snapshot has replaced the log up to this entry."""
+        """If set, snapshots keep no tail of the log, until one of them covers this index."""
         self.disk_work: DiskWork | None = None
-        """The present step of the snapshot under way, if it is the disk's. Threads set this too."""
+        """What the disk is doing for the present snapshot, if anything.
+
+        Worker threads set it too.
+        """
 
     def request(self) -> Waiter:
         """Ask for a snapshot of everything applied so far; the answer is its index.
@@ -116,7 +120,8 @@ class SnapshotTaker:
         self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
         self.schedule.begun()
-        if self._host.directory is not None:  # a failed sync must stop the server
+        # Outside the `try`, because a failed sync must stop the server.
+        if self._host.directory is not None:
             await self._host.call(partial(self._sync, mark))
             nursery.start_soon(self._save, mark, CHECKPOINT)
             return
@@ -189,7 +194,8 @@ class SnapshotTaker:
             self._offloader.stop_forking(error)
             self._served, self._waiters = [], self._served + self._waiters
             self.skip(mark)
-            if not self._waiters:  # or the core would wait for another entry
+            # Without a request, the core would try again only after another entry.
+            if not self._waiters:
                 self._inbox.put(SnapshotRequested())
             return
         except SnapshotFailed as error:
@@ -240,7 +246,8 @@ class SnapshotTaker:
         with trio.move_on_after(pause):
             await self._requested.wait()
         self.schedule.ended(is_saved=False)
-        self._inbox.put(SnapshotRequested())  # or the core would wait for another entry
+        # Without a request, the core would try again only after another entry.
+        self._inbox.put(SnapshotRequested())
         self._inbox.put(NotCompacted(mark))
 
 

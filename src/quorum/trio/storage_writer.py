@@ -42,7 +42,7 @@ class StorageWriter:
         self._trim_ordered = trio.Event()
 
     def persist(self, order: Persist) -> Sequence[Persisted]:
-        """Make this durable. Return the event if that is done; else it is delivered later."""
+        """Start a write. Return its `Persisted` event if it is done; otherwise deliver it later."""
         if not self._is_writing and self._storage.persist_nowait(order):
             return (Persisted(order.ticket),)
         self._persists.append(order)

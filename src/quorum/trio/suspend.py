@@ -1,9 +1,9 @@
 """Suspends a task until it is rescheduled or cancelled, at a lower cost than trio's function.
 
-`wait_task_rescheduled` creates two coroutines and a message for the scheduler in each call. That
-is a fifth of the cost of a request in a large batch. Our message is always the same, so it is
-created once. Trio does not promise that this works. So its behaviour is checked at import, and
-`suspend` calls its function if that differs.
+Trio's `wait_task_rescheduled` creates two coroutines and a message for the scheduler in each call.
+That is a fifth of the cost of a request in a large batch. Our message is always the same, so it is
+created once and reused. Trio does not promise that this works. So `reusing_message` checks trio's
+behaviour at import, and falls back to trio's function if the behaviour is not as expected.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ def reusing_message(wait: Callable[[], Any]) -> Callable[[], Awaitable[Any]]:
 
     with suppress(Exception), closing(wait()) as first, closing(wait()) as second:
         message, result = first.send(None), object()
-        if {message} == {second.send(None)}:  # it is an immutable value
+        # The messages are equal and hashable, so we take them to be immutable and safe to reuse.
+        if {message} == {second.send(None)}:
             try:
                 first.send(outcome.Value(result))
             except StopIteration as end:

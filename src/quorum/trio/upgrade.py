@@ -21,7 +21,8 @@ UPGRADE_TIMEOUTS: Final = 4
 async def upgrade(loop: Loop, version: int, *, founding: bool) -> None:
     """See `Server.upgrade`."""
     config = loop.config
-    await trio.sleep(2 * config.heartbeat)  # a server may just have gone back to an old release
+    # Wait for fresh reports: a server may just have been rolled back.
+    await trio.sleep(2 * config.heartbeat)
     deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
     while trio.current_time() < deadline:
         with suppress(ChangeRefused, NotLeader):
@@ -39,7 +40,8 @@ async def _attempt(loop: Loop, version: int, *, founding: bool) -> None:
             nursery.start_soon(_renew_pause, loop, version)
             error = await _error_of(loop, rehearsal)
         if error is not None:
-            with suppress(QuorumError):  # the pause also ends by itself
+            # This ends the pause of the writes early. If it fails, the pause times out.
+            with suppress(QuorumError):
                 await pending.upgrade(loop.applier.version, founding=founding).wait()
             text = (
                 f"{type(error).__name__}: {error}; the migration to version {version} has changed "
@@ -52,7 +54,8 @@ async def _attempt(loop: Loop, version: int, *, founding: bool) -> None:
 async def _renew_pause(loop: Loop, version: int) -> None:
     while True:
         await trio.sleep(loop.config.election_timeout)
-        with suppress(QuorumError):  # the leader then refuses the version entry
+        # If the pause ends, the leader refuses the upgrade, which is safe.
+        with suppress(QuorumError):
             loop.pending.upgrade(version, NOT_REHEARSED)
 
 

@@ -53,14 +53,18 @@ class Dial:
 
 
 class ServerChoice:
-    """The dials of one core, and what has failed since its last success."""
+    """Decides when one core dials and whom, and remembers the failures since the last success."""
 
     def __init__(self, cluster: KnownCluster, random: Random) -> None:
         self._cluster, self._random = cluster, random
         self._dialler = self._new_dialler(*cluster.names)
         self._is_dialling = self._is_moving = False
         self._to_avoid: list[Address] = []
-        """The dialler is told before its next race, because a race may run in another thread."""
+        """Servers to try last.
+
+        The dialler learns of them only in `dial`, because another thread may be using it until
+        then.
+        """
         self._failed_at, self._pause, self._moved_at = -inf, 0.0, -inf
         self._failures: dict[Address, str] = {}
         self._has_failed = False
@@ -109,7 +113,7 @@ class ServerChoice:
         self._to_avoid = [*(other for other in self._to_avoid if other != server), server]
 
     def note_failure(self, server: Address | None, why: str, now: float) -> None:
-        """Note why a server is of no use, or without one that a dial has failed, and back off."""
+        """Record a failure, and pause before the next dial. `server` is None if a dial failed."""
         if server is not None:
             self._failures[server] = why
         self._has_failed, self._failed_at, self._pause = True, now, self._dialler.pause()

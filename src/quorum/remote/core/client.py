@@ -56,8 +56,11 @@ from quorumkit.addresses import Address
 from quorumkit.errors import reason_of
 
 OUTPUT_BYTES_MAX: Final = 256 << 10
-"""One step stops sending after so many bytes. The other requests stay in the queue, where a
-cancellation or a timeout still means that they were never sent."""
+"""One step stops sending after this many bytes.
+
+The other requests stay in the queue. If they are cancelled or time out there, their callers know
+that they were never sent.
+"""
 
 SUSPENDED_SECONDS: Final = 2.0
 """A check that comes this late shows that the driver did not run, as in a blocked event loop."""
@@ -142,7 +145,8 @@ class ClientCore:
         for request in list(self._requests):
             self._fail(request, closed(in_doubt=request.may_have_happened))
         if self._current is not None and self._session is not None:
-            self._current.send("propose", close_request(self._session.id))  # or else it expires
+            # Best effort: if this is lost, the session expires.
+            self._current.send("propose", close_request(self._session.id))
             self._effects.append(Transmit(self._current, self._current.take_output()))
         for connection in list(self._connections):
             self._hang_up(connection)
@@ -399,7 +403,7 @@ class ClientCore:
         self._requests.pop(request, None)
 
     def _fail(self, request: ClientRequest, error: Exception) -> None:
-        """End all calls. Each gets its own error, or one would collect all tracebacks."""
+        """Fail all calls. Each gets a copy of the error, to keep tracebacks apart."""
         for position, call in enumerate(request.calls):
             if call is not None:
                 self._end_call(request, position, copy(error))
@@ -489,11 +493,12 @@ class ClientCore:
             self._wake_at(max(now + TIMER_SECONDS_MIN, min(request.deadline, request.paused_until)))
 
     def _resume(self, seconds: float, now: float) -> None:
-        """Do not count the time in which nothing could be sent or read against any call."""
+        """Extend all deadlines by the time for which the driver was suspended."""
         for request in self._requests:
             postponed = min(request.deadline + seconds, now + self._timeout)
             request.deadline = max(request.deadline, postponed)
-        self._current = None  # its server has missed our keepalives, and may have closed it
+        # Reconnect, because the server has missed our keepalives and may have hung up.
+        self._current = None
 
     def _check(self, now: float) -> None:
         for connection in self._connections[:]:
@@ -519,7 +524,8 @@ class ClientCore:
                 self._choice.avoid(connection.server)
         else:
             connection.checks_retired += 1
-            if connection.checks_retired > 1:  # replies that were on their way have had their time
+            # The replies that were on their way have had time to arrive.
+            if connection.checks_retired > 1:
                 self._repeat_elsewhere(connection, now)
 
     def _time_out(self, request: ClientRequest, now: float) -> None:

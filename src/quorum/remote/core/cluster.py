@@ -46,7 +46,9 @@ class KnownCluster:
 
 
 class View:
-    """The cluster that a caller believes to be using. Each watch has a view of its own.
+    """The ID of the cluster that a caller last knew. A recovery or a restore changes that ID.
+
+    A client has one view, and each watch has another, so that each is told of a recovery once.
 
     Requests fail with `ClusterRecovered` while this differs from the cluster that they would reach.
     The view changes only when a caller takes that error, so a cancellation cannot swallow it.

@@ -1,7 +1,8 @@
 """A client's end of one connection, as bytes in and bytes out: TLS, frames and the handshake.
 
-Only the connection judges whether its server is still there. It counts checks instead of seconds,
-so a process that was suspended reads its pending data before it gives the server up.
+The connection itself decides whether its server has gone silent. It counts calls of `check` instead
+of seconds. So a process that was suspended does not give the server up before it has read the data
+that arrived meanwhile.
 """
 
 from __future__ import annotations

@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 WRITE, READ, WATCH, OPEN_SESSION = "write", "read", "watch", "open_session"
-"""The operations that are not sent as they are. All others are named as in `service`."""
+"""The operations that `ClientRequest.fields` translates into messages.
+
+Any other operation, such as "status", is sent under its own name, which `service` matches.
+"""
 
 _CHANGING: Final = (WRITE, "change", "transfer", "upgrade")
 _COSTLY: Final = (READ, WATCH, "upgrade", "backup", "backup_part")
@@ -103,7 +106,7 @@ class ClientRequest:
         first = calls[0]
         self.operation, self.view, self.writes = first.operation, first.view, first.writes
         self.calls: list[RemoteCall[Any] | None] = list(calls)
-        """The calls by their position in the batch; None for those that wait for it no longer."""
+        """The calls by their position in the batch; None for a call that has ended or left."""
         self.waiting = len(calls)
         self.deadline = deadline
         for call in calls:

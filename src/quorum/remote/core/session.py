@@ -36,7 +36,7 @@ class SessionWindow:
 
     @property
     def has_room(self) -> bool:
-        """True if the servers would keep the result of another write."""
+        """True if another write fits into the window of results that the servers keep."""
         return self._next - self._lowest_in_flight < self._size
 
     @property

@@ -31,7 +31,7 @@ class _Protocol(asyncio.BufferedProtocol):
     def __init__(self, connection: ClientConnection, on_room: Callable[[], None]) -> None:
         self.connection, self._on_room = connection, on_room
         self.on_data: Callable[[bytes], None] = self._shake_hands
-        """Takes the server's bytes; none when the connection has ended."""
+        """Called with the bytes from the server, and with empty bytes when the connection ends."""
         self.greeted = asyncio.Event()
         self.failure: Exception | None = None
         self._buffer = memoryview(bytearray(READ_BYTES))
@@ -86,7 +86,8 @@ class AsyncioDriver(ClientDriver):
         self._new_calls.append(call)
         if len(self._new_calls) == 1:
             self.loop.call_soon(self._end_turn)
-        elif len(self._new_calls) == BATCH_CALLS_MAX:  # the server works while we make the next one
+        elif len(self._new_calls) == BATCH_CALLS_MAX:
+            # Send a full batch now, so that the server works while the next one fills.
             self._end_turn()
         try:
             await call.waiter
@@ -148,7 +149,7 @@ class AsyncioDriver(ClientDriver):
             self._protocols[protocol.connection] = protocol
             protocol.on_data = partial(self._receive, protocol.connection)
             self._core.connected(dial, protocol.connection, self._now())
-            if protocol.failure is not None:  # since its handshake
+            if protocol.failure is not None:  # the connection broke between its handshake and now
                 protocol.on_data(b"")
         self._advance()
 

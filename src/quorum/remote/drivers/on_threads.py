@@ -73,7 +73,7 @@ class ThreadDriver(ClientDriver):
         self._calls: dict[int, RemoteCall[Any]] = {}
         """The call of each thread that is inside `run`."""
         self._threads: set[int] = set()
-        """Like the keys of `_calls`, but a thread is in here whenever it may hold the lock."""
+        """The threads inside `run`. Unlike `_calls`, it is set before a thread takes the lock."""
         self._woken: set[RemoteCall[Any]] = set()
         """Calls that are over, and whose threads have not left yet. The last of these threads
         submits the new calls, so that the threads that were answered together share a batch."""
@@ -124,7 +124,11 @@ class ThreadDriver(ClientDriver):
                 raise
 
     def _start_afresh(self) -> None:
-        """Replace the core, because a signal handler has raised between any two of its lines."""
+        """Replace the core after an exception, such as a `KeyboardInterrupt`, inside the lock.
+
+        A signal handler can raise between any two lines, so the old core may be inconsistent. Reads
+        are sent again, and writes that were under way become `Indeterminate`.
+        """
         self._core, self._new_calls = self._new_core(), []
         for connection in list(self._sockets):
             self._hang_up(connection)

@@ -25,7 +25,7 @@ from quorumkit.wakeup import Wakeup
 R = TypeVar("R")
 
 CLOSE_SECONDS: Final = 0.25
-"""The time that the last bytes get when a client closes. They end its session."""
+"""How long a closing client waits to send its last bytes, which close its session."""
 
 
 class _Stream:
@@ -109,13 +109,15 @@ class TrioDriver(ClientDriver):
 
     def _hang_up(self, connection: ClientConnection) -> None:
         stream = self._streams.pop(connection)
-        if not (self._core.is_closed and connection.is_full):  # see `CLOSE_SECONDS`
+        # A closing client first sends what is left; see `CLOSE_SECONDS`.
+        if not (self._core.is_closed and connection.is_full):
             stream.scope.cancel()
 
     def _transmit(self, connection: ClientConnection, data: bytes) -> None:
         stream, sent = self._streams[connection], 0
-        if stream.socket is not None and not connection.is_full:  # this saves a task
-            with suppress(OSError):  # the task meets the same error, or waits for room
+        # Try to write at once, which saves starting a task.
+        if stream.socket is not None and not connection.is_full:
+            with suppress(OSError):  # `_send_rest` then meets the same error, or waits for room
                 sent = os.write(stream.socket.fileno(), data)
         if sent < len(data):
             stream.unsent += data[sent:]
