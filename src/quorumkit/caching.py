@@ -23,5 +23,5 @@ class Cached(Protocol[P, T_co]):
 
 
 def per_type(function: Callable[P, T_co]) -> Cached[P, T_co]:
-    """Work like `functools.cache`, but keep the signature: mypy takes classes for unhashable."""
+    """Like `functools.cache`, but keeps the signature, because mypy rejects classes as its keys."""
     return cast("Cached[P, T_co]", functools.cache(function))

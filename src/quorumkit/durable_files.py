@@ -25,9 +25,9 @@ def unfinished_path(path: Path) -> Path:
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644, shared: bool = False) -> None:
     """Replace a file such that after a power cut it is the old one or the new one.
 
-    In a folder that is `shared` with others, the unfinished file has a random name. In our own it
-    has a fixed one, so that those of crashes do not pile up. Such a file must have one writer at a
-    time, who also takes the data only when it is its turn.
+    In a folder that is `shared` with other programs, the unfinished file has a random name. In our
+    own folders it has a fixed name, so that leftovers from crashes do not pile up. Then only one
+    writer may write the file at a time, and it should collect the data only once it is its turn.
 
     Raises:
         OSError: the file is the old one.

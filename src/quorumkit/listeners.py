@@ -43,7 +43,7 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
 
 
 def _warn_if_loopback(host: str, bound: list[str]) -> None:
-    """Warn of a host name that means loopback here, as Debian's /etc/hosts makes the own name."""
+    """Warn if a host name resolves only to loopback, as a machine's own name does on Debian."""
     is_meant = is_ip_address(host) or is_localhost(host)
     if not is_meant and all(ip_address(one).is_loopback for one in bound):
         log.warning(

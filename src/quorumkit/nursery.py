@@ -27,7 +27,8 @@ async def background_tasks() -> AsyncIterator[trio.Nursery]:
             finally:
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        _, errors = group.split(trio.Cancelled)  # a cancellation comes again at each checkpoint
+        # Drop cancellations, which trio raises again at the next checkpoint.
+        _, errors = group.split(trio.Cancelled)
         if not isinstance(errors, ExceptionGroup):
             raise
         raise first_error(errors) from failure

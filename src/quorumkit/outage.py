@@ -1,4 +1,4 @@
-"""When a loop that retries without end writes to the log: once, then rarely, and at its end."""
+"""Decides when an endless retry loop logs its failures: at first, then rarely, and at the end."""
 
 from __future__ import annotations
 

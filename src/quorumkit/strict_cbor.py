@@ -22,9 +22,12 @@ STRICT: Final[dict[str, Any]] = {
 """Keyword arguments of `cbor2.loads`. Our protocols use nothing that they refuse."""
 
 BIGNUM_BYTES_MAX: Final = 512
-"""The size of an integer, also in a decimal number."""
+"""The size limit of an integer, also within a decimal number."""
 ANY_KEYS_BYTES_MAX: Final = 32 * 1024
-"""Larger data may have only texts and bytes as keys, because the hashes of others can collide."""
+"""Larger data may have only strings and bytes as keys.
+
+An attacker could choose other keys whose hashes collide, which makes decoding slow.
+"""
 
 _CHEAP_TAGS: Final = frozenset({0, 1, 4, 37, 52, 54, 100, 260, 261, 1004})
 """Times, decimal numbers, UUIDs and IP addresses."""
@@ -33,7 +36,7 @@ _CHEAP_TAGS: Final = frozenset({0, 1, 4, 37, 52, 54, 100, 260, 261, 1004})
 class _ValueTags(NoTags):
     def __missing__(self, tag: int) -> NoReturn:
         if tag in _CHEAP_TAGS:
-            raise KeyError(tag)  # so cbor2 decodes it
+            raise KeyError(tag)  # a `KeyError` makes cbor2 use its own decoder
         super().__missing__(tag)
 
 

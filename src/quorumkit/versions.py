@@ -4,7 +4,8 @@ Each end of a connection offers a range in its greeting, and both use the highes
 both ranges. So that every release can read the offer of every other, the layout of a greeting never
 changes: a later release may only add fields at its end, and those are ignored here.
 
-A file of another version is refused as such, so that nobody takes it for a damaged one.
+A file of another version is refused with an error that says so. Otherwise an operator might think
+that it is damaged.
 
 `docs/contributing/compatibility.md` has the promise to users, and the steps to add a version.
 """

@@ -1,4 +1,4 @@
-"""Requests that wait for a change at a server, which sends them away when it falls behind."""
+"""Lets a server fail all requests that wait for a change, when it may never see that change."""
 
 from __future__ import annotations
 

@@ -28,7 +28,10 @@ SECONDS_MAX: Final = 1800
 """The child ends after this time, also if its parent has died."""
 
 IDLE_POLLS_MAX: Final = 50
-"""A child that sleeps at so many polls in a row waits for a lock that another thread held."""
+"""A child that is asleep at this many polls in a row counts as hung.
+
+It probably waits for a lock that another thread held at the fork.
+"""
 
 POLL_MILLISECONDS: Final = 100
 """While the child works, an empty chunk is yielded this often, so that the reader can stop."""
@@ -69,7 +72,8 @@ def _run(make: Callable[[], bytes]) -> Iterator[bytes]:
     try:
         try:
             with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-                pid = os.fork()  # Python warns about locks of other threads: see IDLE_POLLS_MAX
+                # Python warns that other threads may hold locks. `IDLE_POLLS_MAX` deals with that.
+                pid = os.fork()
             if pid == 0:
                 _be_child(make, writer)
         finally:
@@ -86,7 +90,7 @@ def _run(make: Callable[[], bytes]) -> Iterator[bytes]:
 
 def _be_child(make: Callable[[], bytes], writer: int) -> NoReturn:
     try:
-        gc.disable()  # finalizers belong to the parent
+        gc.disable()  # so that no finalizer of the parent's objects runs here
         os.closerange(0, writer)
         os.closerange(writer + 1, os.sysconf("SC_OPEN_MAX"))
         for number in signal.valid_signals():

@@ -55,7 +55,7 @@ def checksum_of_code(functions: Iterable[object], owner: type | None = None) -> 
 
 
 class _Walk:
-    """Describes code in words that are the same in each process."""
+    """Describes code, and all that it refers to, by strings that are equal in each process."""
 
     def __init__(self, own_packages: set[str], owner: type | None) -> None:
         self._own_packages = own_packages

@@ -1,8 +1,9 @@
-"""Tells the errors of one computer from those that a command raises on every replica.
+"""Distinguishes errors of one computer from errors that a command raises on every replica.
 
-An exception from a command is its result only if every replica raises it. A *local* error comes
-from the memory, the disk or the stack of one server. As a result it would make that server skip a
-command that the others apply. So the server stops, and applies the command after its restart.
+An exception from a command can be its result only if every replica raises it. A *local* error comes
+from the memory, the disk or the stack of one server. If it counted as the result, that server would
+skip a command that the others apply. So the server stops instead, and applies the command again
+after its restart.
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ def describe(error: Exception) -> str:
 def is_local(error: BaseException) -> bool:
     """Return whether this exception itself comes from the memory, disk or stack of a server."""
     if isinstance(error, OSError):
-        # The system gives an error number. `PermissionError("only for admins")` has none.
+        # An error from the operating system has an `errno`. One that the application raises, such
+        # as `PermissionError("only for admins")`, has none.
         return error.errno is not None or type(error) is OSError
     code = getattr(error, "sqlite_errorcode", None)
     if type(code) is int:
@@ -67,9 +69,11 @@ def _with_causes(error: Exception) -> Iterator[BaseException]:
 
 
 def _is_callers(error: BaseException) -> bool:
-    """Return whether one of our callers is handling this exception, so it is not the command's.
+    """Return whether a frame further up the stack is handling this exception.
 
-    A command can be applied within the call that proposes it, which may be in an `except` block.
+    A command can be applied within the call that proposes it. If that call is in an `except` block,
+    the caller's exception becomes the `__context__` of the command's, but has nothing to do with
+    it.
     """
     caught = error.__traceback__
     return caught is not None and any(frame is caught.tb_frame for frame, _ in walk_stack(None))

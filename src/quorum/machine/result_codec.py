@@ -82,7 +82,7 @@ def decode(data: bytes) -> Any:
 
 
 def _room_after(value: Any, room: int, depth: int, bytes_max: int) -> int:
-    """Check that a value is plain, and subtract the least size that it can have from `room`.
+    """Check that a value is plain, and return `room` minus a lower bound of its encoded size.
 
     So a list that contains one large object many times is refused before it is encoded.
     """

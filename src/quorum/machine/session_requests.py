@@ -3,8 +3,8 @@
     magic 4s · request u8 · session u64 · sequence u64 · below u64 · payload
 
 All numbers are little-endian. `below` says that the client has the results of all its commands with
-lower sequence numbers. An OPEN has zeros there and its payload is the time to live that it asks
-for, in milliseconds, as u64; only an OPEN and a COMMAND have a payload.
+lower sequence numbers. In an OPEN, `sequence` and `below` are 0, and the payload is the requested
+time to live in milliseconds, as u64. Only an OPEN and a COMMAND have a payload.
 
 The first byte of the magic occurs in no UTF-8 text and starts no CBOR item. Its last byte is the
 format's version. An application's command that starts with the magic must be sent in an envelope.
@@ -23,7 +23,7 @@ UINT_MAX: Final = (1 << 64) - 1
 """The highest session, sequence number and time to live."""
 
 SECRET_IDS: Final = range(1 << 62, 1 << 63)
-"""The IDs that an OPEN may ask for; no log is that long."""
+"""The session IDs that an OPEN may ask for. No log index, and so no ordinary ID, is that high."""
 
 _HEADER = struct.Struct("<4sBQQQ")
 _TTL = struct.Struct("<Q")
@@ -44,9 +44,10 @@ class Request(IntEnum):
 def open_request(ttl_ms: int = 0, session: int = 0) -> bytes:
     """Encode a request to open a session with this TTL; 0 requests the maximum.
 
-    Answered by (session, ttl_ms, window): its id, its time to live, and how far sequence numbers
-    may run ahead of `below`. The ID is the index of the entry, unless `session` gives a random one
-    from `SECRET_IDS`, which keeps clients that distrust each other out of each other's sessions.
+    The answer is (session, ttl_ms, window): the session's ID, its time to live, and how far
+    sequence numbers may run ahead of `below`. The ID is the index of the entry, unless `session`
+    gives a random one from `SECRET_IDS`. A random ID cannot be guessed, so one client cannot use
+    another's session.
     """
     return _header(Request.OPEN, session, 0, 0) + _TTL.pack(ttl_ms)
 
@@ -77,7 +78,7 @@ def parse(data: bytes) -> tuple[Request, int, int, int]:
     if magic != MAGIC:
         raise ValueError(f"an envelope starts with {MAGIC!r}, got {magic!r}")
     if kind == Request.COMMAND:
-        # A client that waits for this result cannot have it already.
+        # `below` cannot exceed `sequence`, because the client still waits for this result.
         if not (session and 1 <= below <= sequence):
             raise ValueError("a command has a session, and a sequence number not below `below`")
         return Request.COMMAND, session, sequence, below

@@ -1,15 +1,15 @@
 """Client sessions: a state machine wrapper that applies commands exactly once (thesis 6.3).
 
-Raft alone applies a command at least once: a leader that crashes after it has committed a command,
-but before it has said so, leaves its client with nothing to do but to ask again. "The solution is
-for clients to assign unique serial numbers to every command. Then, the state machine tracks the
-latest serial number processed for each client, along with the associated response" (§8).
+Raft alone applies a command at least once. If a leader crashes after it has committed a command,
+but before it has answered, the client can only send the command again. "The solution is for clients
+to assign unique serial numbers to every command. Then, the state machine tracks the latest serial
+number processed for each client, along with the associated response" (§8).
 
-**A session** is a row of a table that is itself replicated state: changed by committed entries
-only, in the order of the log, and part of the snapshot. Its id is the index of the entry that
-opened it, so no two sessions ever have the same. The row holds the results of the session's
-commands by sequence number. A number without a result is new: the command is applied. A number with
-one is a repetition: the result is given again, and nothing is applied.
+**A session** is a row in a table that is itself replicated state: only committed entries change it,
+in the order of the log, and it is part of the snapshot. The ID of a session is normally the index
+of the entry that opened it, so it is unique. The row holds the results of the session's commands by
+sequence number. If a number has no result yet, the command is new, and is applied. If it has one,
+the command is a repetition: the result is returned again, and nothing is applied.
 
 **The window.** A client may have several commands under way, and they may be appended in any order.
 With each it sends `below`, the lowest number whose result it still lacks. Earlier results are
@@ -21,8 +21,8 @@ cluster time (see `Entries.stamps`). If the table is full, opening a session evi
 recently active one. All replicas see the same timestamps, so they end the same sessions at the same
 entry. A command of an ended session is always refused, because it could be a duplicate.
 
-**Memory.** Large results share `CACHE_BYTES_MAX`. One that does not fit still reaches its caller,
-but a repetition of its command gets a `WithoutResult`.
+**Memory.** All large results together may take `CACHE_BYTES_MAX`. A result that does not fit still
+reaches its caller, but a repetition of its command gets a `WithoutResult`.
 
 **Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
 duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
@@ -69,7 +69,10 @@ RESULT_BYTES_MIN: Final = 1024
 """The space needed for the placeholder of a result that cannot be cached."""
 
 CACHE_BYTES_MAX: Final = 64 << 20
-"""The size of all large results in the table. It decides what is stored, so it must not change."""
+"""The limit for all large results together.
+
+All replicas must store the same, so never change it.
+"""
 
 SMALL_RESULT_BYTES: Final = 128
 """Results up to this size are always stored, since a placeholder would be no smaller."""
@@ -83,7 +86,10 @@ class _ResultSlot:
 
     data: bytes = b""
     dropped: Sequence[_ResultSlot] = ()
-    """Until the command is applied: the slots that were dropped since the command before it."""
+    """The slots that were dropped between the previous command and this one.
+
+    Their bytes are released when this command is applied; see `Sessions._dropped`.
+    """
 
     @property
     def charge(self) -> int:
@@ -192,8 +198,12 @@ class Sessions(StateMachine):
         """A heap of (time, session ID). A session expires at that time or later."""
         self._cached_bytes = 0
         self._dropped: list[_ResultSlot] = []
-        """Slots that have left the table, but still count. A run's requests are handled before its
-        commands are applied, and the count must follow the log's order, wherever runs begin."""
+        """Slots that have left the table, but whose bytes still count towards `CACHE_BYTES_MAX`.
+
+        The envelopes of a run are all handled before its commands are applied, and replicas split
+        the log into different runs. Releasing the bytes at once would make the free room depend on
+        that split. So they are released in the order of the log.
+        """
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -244,7 +254,8 @@ class Sessions(StateMachine):
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""
         results: Sequence[Any]
-        if max(entries.payloads, default=b"") >= MAGIC:  # else none can start with it
+        # A quick test: if all payloads sort before `MAGIC`, none can start with it.
+        if max(entries.payloads, default=b"") >= MAGIC:
             results = self._apply(entries)
         else:
             results = self.machine.apply(entries)
@@ -369,7 +380,7 @@ class Sessions(StateMachine):
             return answer, encode(answer, bytes_max=self._limits.result_bytes_max)
 
     def _encode_each(self, answers: Results) -> tuple[Results, bytes]:
-        """Like `_encode`, for a batch. Of its large results it keeps those that have room."""
+        """Like `_encode`, for a batch. Large results are cached only while there is room."""
         room = CACHE_BYTES_MAX - self._cached_bytes
         with suppress(ValueError):
             return answers, encode(answers, bytes_max=min(room, self._limits.result_bytes_max))
@@ -440,7 +451,8 @@ class Sessions(StateMachine):
         ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)
         self._sessions[index] = _Session(ttl_ms, self._clock)
         heappush(self._deadlines, (self._clock + ttl_ms, index))
-        if len(self._deadlines) > 2 * self._limits.sessions_max:  # most are of sessions closed
+        # Rebuild the heap when most of its items belong to sessions that have ended.
+        if len(self._deadlines) > 2 * self._limits.sessions_max:
             self._list_deadlines()
         opened = (index, ttl_ms, self._limits.window_max)
         return lambda: opened

@@ -1,8 +1,8 @@
 """The state machine interface that an application implements.
 
-Given the same commands in the same order every replica must reach the same state and give the same
-results, so a machine reads no clock, no random source and no file: the time it may use is in the
-run (`Entries.stamps`), and so is each command's index.
+Given the same commands in the same order, every replica must reach the same state and give the same
+results. So a state machine reads no clock, no source of randomness and no file. If it needs the
+time or a unique number, it uses the timestamp (`Entries.stamps`) or the index of the command.
 """
 
 from __future__ import annotations
@@ -48,13 +48,18 @@ class StateMachine(ABC):
     See `Server.upgrade` for rolling upgrades."""
 
     release: int = 0
-    """A digest (64 bits) of the machine's types and migrations. Servers report it to their leader,
-    which so learns when all of them run the same release. An older one has a lower number."""
+    """A digest (64 bits) of the machine's types and migrations.
+
+    Servers report it to their leader, which learns from that when all of them run the same release.
+    An older release has a lower number.
+    """
 
     in_thread: bool = False
-    """True gives a slow machine one thread for all its calls, so that heartbeats continue. Read it
-    only through `Server.look`. While it is more than `Config.unapplied_bytes_max` behind, commands
-    raise `Overloaded`."""
+    """Set this to True to give a slow machine a thread of its own, so that heartbeats continue.
+
+    Then read it only through `Server.look`. While it lags by more than
+    `Config.unapplied_bytes_max`, commands raise `Overloaded`.
+    """
 
     confidential: bool = False
     """True if commands contain secrets, which log messages must not show."""
@@ -106,10 +111,10 @@ class StateMachine(ABC):
         return False
 
     def is_loading(self) -> bool:
-        """Return True while commands bring a new state in pieces: a snapshot would be useless.
+        """Return True while commands load a new state in pieces, when a snapshot would be wasted.
 
-        Only `Config.snapshot_bytes` causes one meanwhile. The event loop calls this, even for a
-        machine `in_thread`.
+        Meanwhile a snapshot is only due when the log reaches `Config.snapshot_bytes`. The event
+        loop calls this, even for a machine that is `in_thread`.
         """
         return False
 
@@ -180,13 +185,13 @@ class StateMachine(ABC):
 class OnDisk(Protocol):
     """A second base class for a `StateMachine` that keeps its state in files of its own.
 
-    Inherit from it, so that Python reports a missing method. A machine that only has the four
-    methods counts too, because release 0.3 taught that form.
+    Inherit from it, so that Python reports a missing method. A machine that has the four methods
+    without inheriting counts too, because the documents of quorumkit 0.3 showed that form.
 
-    A restart applies only the entries that it lacks, and the log is compacted without a snapshot.
-    It runs in a thread. It must store `entries.last` atomically with the changes of each `apply`. A
-    crash may lose the newest runs, up to the last `sync`. `restore` must be atomic too; override
-    `restore_chunks` if a snapshot does not fit into memory.
+    A restart applies only the entries that the machine lacks, and the log is compacted without a
+    snapshot. The machine runs in a thread. It must store `entries.last` atomically with the changes
+    of each `apply`. A crash may lose the runs after the last `sync`. `restore` must be atomic too;
+    override `restore_chunks` if a snapshot does not fit into memory.
     """
 
     @abstractmethod
@@ -201,8 +206,8 @@ class OnDisk(Protocol):
     def sync(self, index: Index) -> None:
         """Store this index, and make the whole state durable. An error stops the server.
 
-        It also follows `migrate` and `after_recovery`. Commit their changes only here, together
-        with the index, so that a crash does not repeat them.
+        This is also called after `migrate` and `after_recovery`. Commit their changes only here,
+        together with the index, so that they are not repeated after a crash.
         """
 
     @abstractmethod
@@ -303,7 +308,7 @@ class Results(list[Any]):
     """The results of the calls that share an entry. The limits of `Sessions` hold for each one."""
 
 
-_PLAIN_RESULTS = frozenset({bytes, int, type(None)})  # found faster than `isinstance` fails
+_PLAIN_RESULTS = frozenset({bytes, int, type(None)})  # a look-up here is faster than `isinstance`
 
 
 def succeeded(result: Any) -> Any:

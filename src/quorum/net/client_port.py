@@ -35,15 +35,20 @@ CLIENTS_MAX = 512
 """Connections of clients to one server; more are closed at once."""
 
 SPARE_CONNECTIONS = 64
-"""Further connections that may wait for their first byte. Together with those of servers the total
-stays below the 1,024 files that a process may usually open, so the journal can still open one."""
+"""How many further connections may wait for their first byte.
+
+With the clients and the other servers, the total stays below the usual limit of 1,024 open files
+for a process. So the journal can always open a file.
+"""
 
 BODY_BYTES_MAX = 16 << 20
-"""Size of a request or a reply."""
+"""The size limit of a request or a reply."""
 
 BUFFER_BYTES_MAX = 128 << 20
-"""Incomplete requests and unsent replies of all connections. Above it, those that hold most are
-closed, and their clients repeat their calls."""
+"""The limit for the incomplete requests and unsent replies of all connections together.
+
+Above it, the connections with the largest buffers are closed, and their clients repeat their calls.
+"""
 
 Serve: TypeAlias = Callable[[Connection, tuple[str, ...] | None], Awaitable[None]]
 """Serves one client. It gets the names in the client's certificate, and must check that one belongs

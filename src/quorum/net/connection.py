@@ -5,16 +5,16 @@
 
 All but the magic may go through TLS (`quorum.net.tls`).
 
-**Sending** does not wait. The kernel takes what it can, and the rest goes into an outbox with a
-limit, which a task empties. When the outbox is full its oldest frames are dropped; Raft repairs
-that. A sender whose frames must not be lost calls `wait_room` first.
+**Sending** does not wait. The kernel takes what it can, and the rest goes into an outbox of limited
+size, which a task empties. When the outbox is full, its oldest frames are dropped; Raft sends again
+what was lost. A sender whose frames must not be lost calls `wait_room` first.
 
-**Keepalive.** A proxy or a tunnel that forgets a connection leaves it open without data at both
-ends. So each end sends an empty frame when it has sent nothing else for a second, and closes a
-connection that brought nothing for `SILENT_CHECKS_MAX` seconds.
+**Keepalive.** If a proxy or a tunnel forgets a connection, both ends still consider it open, but no
+data arrives. So each end sends an empty frame when it has sent nothing else for a second, and
+closes a connection on which nothing has arrived for `SILENT_CHECKS_MAX` seconds.
 
-**Large messages.** A message of some MiB may take longer than an election timeout, and nothing can
-overtake it. While only a part of it has arrived, the receiver answers `RECEIVING` from time to
+**Large messages.** A message of some MiB may take longer than an election timeout, and no heartbeat
+can overtake it. While only a part of it has arrived, the receiver answers `RECEIVING` from time to
 time, and both ends take the progress as a sign of life (`Receiver.part_received`).
 """
 
@@ -41,7 +41,7 @@ HELLO_BYTES_MAX = 1024
 """Size of the largest handshake that is read."""
 
 HANDSHAKE_TIMEOUT = 5.0
-"""Seconds for both Hellos."""
+"""The timeout for exchanging both `Hello` frames, in seconds."""
 
 READ_BYTES = 1 << 16
 """Most bytes in one read; all frames in it reach the core as one batch."""
@@ -86,7 +86,7 @@ class Connection:
         buffers_grew: Callable[[int], None] = lambda _: None,
     ) -> None:
         self.scope = trio.CancelScope()
-        """`check` cancels what runs in it when the connection is broken."""
+        """Run the connection's reader in this scope. `check` cancels it if the peer is silent."""
         self._stream = stream
         self._reader = reader
         self._nursery = nursery

@@ -2,8 +2,8 @@
 
     length u32 · CRC-32 of the body u32 · body          (little-endian)
 
-The checksum is there because TCP's has 16 bits, and a snapshot may be large; it costs some 0.2 µs a
-KiB. `quorum.net.wire` defines the bodies.
+Frames have their own checksum because that of TCP has only 16 bits, which is too weak for large
+snapshots. It costs about 0.2 µs per KiB. `quorum.net.wire` defines the bodies.
 """
 
 from __future__ import annotations

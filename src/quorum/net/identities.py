@@ -23,7 +23,7 @@ class OwnIdentity:
 
     identity: Identity
     frames: tuple[bytes, ...] = ()
-    """The newest announcement. New connections get it too: their handshake may be older."""
+    """The newest announcement. New connections get it too, as their handshake may be outdated."""
 
     def announce(self, hello: Hello, peers: Iterable[Peer]) -> None:
         """Send a new identity on all open connections."""

@@ -23,7 +23,7 @@ from quorum.net.link import Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 
 BOOTSTRAP_WAIT = 1.5
-"""Seconds that an empty founder of a cluster that has grown gives the other servers to start."""
+"""How long an empty founder waits for the other servers to start, if its cluster has grown."""
 
 
 class MemoryNetwork:
@@ -176,7 +176,7 @@ class MemoryLink:
             incoming.discard()
 
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
-        """See `FindsCluster`. The servers that have sent to this name stand for known addresses.
+        """See `FindsCluster`. It asks the servers that have ever sent to this one.
 
         As with `TcpLinks`, a founder that is cut off does not prevent the bootstrap, but any other
         server does.

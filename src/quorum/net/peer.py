@@ -37,15 +37,18 @@ class Peer:
     connections: list[Connection] = field(factory=list)
     """Open connections, the newest last. There are two when both servers dialled at once."""
     server_id: ServerId = ""
-    """The data directory at the other end of the connection that was opened last."""
+    """The ID of the peer's data directory, from the connection that was opened last."""
     dialling: bool = False
     """True while a task connects to this peer, or uses the connection that it made."""
     checks: int = 0
     """Attempts left to find out whether the peer's process has stopped."""
     outage: Outage = field(factory=Outage)
     receipt_wait: trio.CancelScope | None = None
-    """The wait for the receipt of the newest snapshot. It ends when a connection falls silent,
-    because a peer that has lost power closes nothing, and would wait minutes for the next one."""
+    """Cancels the wait for the receipt of the newest snapshot, when a connection falls silent.
+
+    A peer that has lost power closes no connection. Without this, the transfer would take minutes
+    to time out, and the next one could not begin.
+    """
     waiting: deque[bytes] = field(factory=deque)
     """Frames to be sent when there is a connection."""
     _waiting_bytes: int = 0
@@ -66,10 +69,12 @@ class Peer:
         return False
 
     def check_caller(self, caller: Identity) -> None:
-        """Raise `ProtocolError` for a new server with this name, which would cut off the old one.
+        """Raise `ProtocolError` if an empty server calls under the name of one that is connected.
 
-        A true successor is accepted once the connections of its predecessor have ended. One that
-        belongs to the cluster is always accepted, so that a new server cannot lock it out.
+        Otherwise a server that was given the wrong name would cut off the real one. A real
+        replacement is accepted once the connections of its predecessor have ended. A caller that
+        already belongs to the cluster is always accepted, so that an empty server cannot lock it
+        out.
         """
         if self.connections and not caller.cluster_id and caller.server_id != self.server_id:
             raise ProtocolError(
@@ -105,7 +110,8 @@ def frames_by_peer(sends: Sequence[Send]) -> Iterable[tuple[NodeId, Sequence[byt
     frames: dict[NodeId, list[bytes]] = {}
     message, encoded = None, b""
     for send in sends:
-        if send.message is not message:  # a round's message is the same object for many
+        # A message to several peers is one object, so encode it only once.
+        if send.message is not message:
             message = send.message
             encoded = frame(encode(message))
         frames.setdefault(send.to, []).append(encoded)

@@ -8,8 +8,8 @@ When a transfer breaks off, the receiver keeps what it has on its disk, and the 
 same sender with the same mark resumes there; the digest (SHA-256) makes sure that both mean the
 same bytes. An optional rate limit leaves bandwidth for log replication.
 
-In memory there are a few chunks at either end. On the receiver's disk there is the beginning of one
-interrupted transfer at most.
+Each end holds only a few chunks in memory. The receiver keeps at most one interrupted transfer on
+its disk.
 """
 
 from __future__ import annotations

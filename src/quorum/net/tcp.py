@@ -65,11 +65,14 @@ REFUSED_BACKOFF_MAX = 0.25
 peer that returns with an empty disk must hear from its cluster before it bootstraps another one."""
 
 LASTING_SECONDS = 1.0
-"""A connection that lasts longer was in working order, so its end is news about the peer."""
+"""A connection that lasted this long was healthy. If it ends, the peer may have stopped."""
 
 SEARCH_SECONDS = 10.0
-"""Seconds for which a peer that cannot be reached delays a bootstrap, for example while the network
-or the name service starts. A peer that is reached, but does not answer, delays it for ever."""
+"""How long an unreachable peer delays a bootstrap, for example while the network or the name
+service starts.
+
+A peer that is reached, but does not answer, delays it for ever.
+"""
 
 CHECK_PAUSE = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
@@ -165,7 +168,10 @@ class TcpLinks:
         self._nursery: trio.Nursery | None = None
         self._address: str | None = None
         self.accepts_cluster: Callable[[ClusterId], bool] = lambda _cluster_id: True
-        """For a server with an empty log whose owner knows the cluster's ID from elsewhere."""
+        """Decides whether a peer's cluster ID is accepted, if it is not this server's own.
+
+        `catalog` sets this, because it learns the ID by gossip while the log is still empty.
+        """
         self._own = OwnIdentity(ANONYMOUS)
         self._accepted = 0
         self._snapshots = 0
@@ -199,7 +205,8 @@ class TcpLinks:
             if host in WILDCARDS and known.address and known.address[1] == port:
                 return
             known.address = host, port
-        except ValueError as error:  # it comes from the log, so it must not stop the server
+        except ValueError as error:
+            # The address comes from the log, so an invalid one must not stop the server.
             known.address = None
             self._log_unreachable(known, f"its address is invalid: {error}")
 
@@ -266,8 +273,9 @@ class TcpLinks:
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
         """See `FindsCluster`: give unknown peers time to call, and ask all known addresses.
 
-        With `await_founders` a founder is asked until it answers, and otherwise once. For any
-        other peer only a closed port proves at once that it is down.
+        With `await_founders`, a founding member is asked until it answers; without, it is asked
+        once. Any other peer counts as down at once only if its port is closed; see
+        `SEARCH_SECONDS`.
         """
         found: tuple[NodeId, ClusterId] | None = None
 
@@ -293,7 +301,8 @@ class TcpLinks:
                 stream, hello, _ = await self._connect(peer, Purpose.MESSAGES)
             except DialError as error:
                 now = trio.current_time()
-                is_silent = now >= began + HANDSHAKE_TIMEOUT  # the peer, or the name service
+                # The peer, or the name service, has not answered at all.
+                is_silent = now >= began + HANDSHAKE_TIMEOUT
                 may_live = is_silent or (now < deadline and not error.refused)
                 if not (self._await_founders if is_founder else may_live):
                     break
@@ -483,7 +492,7 @@ class TcpLinks:
                 assert self._receiver is not None
                 self._receiver.stopped(peer.name)
                 peer.checks = 0
-            peer.forget_waiting()  # it will be stale by the time of the next attempt
+            peer.forget_waiting()  # the queued frames would be outdated by the next attempt
             if peer.checks:
                 peer.checks -= 1
                 await trio.sleep(CHECK_PAUSE)

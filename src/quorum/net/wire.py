@@ -230,7 +230,7 @@ def _read_append_entries(data: bytes) -> AppendEntries:
     terms = [previous_term, *entries.terms, term]
     if entries.first != previous_index + 1 or terms != sorted(terms):
         raise ValueError("the entries do not follow the one before them, or terms fall")
-    if not entries.only_commands():  # the core trusts what it finds in its log
+    if not entries.only_commands():  # validate these payloads here, because the core trusts its log
         for kind, payload in zip(entries.kinds, entries.payloads, strict=True):
             if kind in _READ_CHANGE:
                 _READ_CHANGE[kind](payload)
@@ -422,7 +422,8 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 def frame_bytes_max(config: Config) -> int:
     """Return the size of the longest body that a server with these settings sends."""
     payload = max(config.tuning.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
-    # An entry takes 5 bytes, plus 24 if all terms and stamps differ. In a `Forward` they do not.
+    # Besides its payload, an entry takes 5 bytes, plus 24 if its term and its stamp differ from
+    # those of its neighbours. In a `Forward`, all terms and stamps are equal.
     columns = max(32 * config.tuning.entries_max, 5 * COMMANDS_MAX)
     return min(FRAME_BYTES_MAX, payload + columns + MEMBERS_BYTES_MAX)
 

@@ -1,12 +1,12 @@
-"""The schemas that a cluster has recorded, and how a release keeps to them.
+"""The schemas that a cluster has recorded, and the translation between them and our own.
 
 This is the one rule for releases, of replicated objects and of the features of `catalog`.
 
-Annotations do not say which fields are new. So the log records the schemas of a release: at first
-those of the oldest founder, and then those of each release that all servers run (see
-`quorum.calls.releases`). Meanwhile all releases write commands, results and snapshots in the
-recorded schemas. A release leaves out the fields that it has added, and refuses calls that the
-recorded release could not read.
+Annotations do not say which fields are new. So the log records the schemas of one release, the
+*active* one: at first that of the oldest founder, and later each release that all servers run (see
+`quorum.calls.releases`). During a rolling upgrade, all servers write commands, results and
+snapshots in the recorded schemas. A newer release leaves out the fields that it has added, and
+refuses calls that the active release could not read.
 
 A release may also lack commands, fields or members that are recorded, because it has removed them
 or is an older one. That alone stops no server. A server stops only at a log entry or a snapshot
@@ -34,7 +34,7 @@ STATE: Final = ""
 """The key of the state's schema. That of a command's arguments is the command's name."""
 
 PARSED_MAX: Final = 8
-"""The encoded schemas that are kept in their parsed form. Snapshots and calls repeat them."""
+"""How many encoded schemas are cached in parsed form, because snapshots and calls repeat them."""
 
 UNTIL_ALL: Final = (
     "it works once all servers run this release, so upgrade or remove the others. If all do, the "
@@ -56,7 +56,8 @@ def stored_key(name: str) -> str:
 def release_of(schemas: Schemas, versions: object = None) -> int:
     """Return the number by which servers report their release; see `StateMachine.release`.
 
-    It is the size of the schemas (24 bits) and a digest (40 bits). So each addition raises it.
+    The high 24 bits are the size of the schemas, and the low 40 bits a digest. So a release that
+    adds something has a higher number, by which the oldest release can be found.
     """
     shapes = cbor2.dumps({key: schemas[key].shape for key in sorted(schemas)})
     digest = sha256(shapes + cbor2.dumps(versions)).digest()
@@ -113,7 +114,7 @@ class ActiveSchema:
 
     @cached_property
     def is_current(self) -> bool:
-        """True if these are the schemas of this release, apart from what a factory has made."""
+        """True if these are our own schemas, apart from defaults that come from a factory."""
         if self.is_own or self.release != release_of(self._own):
             return self.is_own
         found = (one for writer in self._writers.values() for one in writer.differences())
@@ -121,15 +122,16 @@ class ActiveSchema:
 
     @cached_property
     def drops_values(self) -> bool:
-        """True if this release drops a stored field, so that its state differs by intention."""
+        """True if this release drops a stored field, so that its state differs on purpose."""
         stored = (key for key in self._readers if key == STATE or key.startswith(stored_key("")))
         found = (one for key in stored for one in self._readers[key].differences())
         return any(one.kind == "dropped" for one in found)
 
     def check_follows(self, previous: ActiveSchema | None) -> None:
-        """Raise `MachineTooOld` if we have filled a new field with another default than this has.
+        """Raise `MachineTooOld` if these schemas give a new field another default than we did.
 
-        While `previous` was active, the stored values lacked that field.
+        While `previous` was active, stored values lacked the field, so this server filled in its
+        own default. If the cluster now records another default, our state differs from the others'.
         """
         for key in sorted(self._writers) if previous and not self.is_own else ():
             if key.endswith(result_key("")) or previous is None or key not in previous:
@@ -147,7 +149,7 @@ class ActiveSchema:
                     )
 
     def initial_state(self, plain: dict[str, Any]) -> Any:
-        """Return a new object as the recorded release would begin: with the defaults of that."""
+        """Return a new object's fields, with the recorded release's defaults in place of ours."""
         ours, theirs = (it[STATE].nodes[it[STATE].root[0]] for it in (self._own, self.recorded))
         defaults = {
             name: cbor2.loads(field.default)
@@ -168,7 +170,8 @@ class ActiveSchema:
     def write_result(self, command: str, plain: Any) -> Any:
         """Translate a result if possible, so that the sessions of all releases keep the same bytes.
 
-        A caller with this release could not undo a renaming that only the recorded one declares.
+        The result stays as it is if the recorded schema declares `former_fields`. A caller with
+        this release does not know that renaming, and could not undo it.
         """
         key = result_key(command)
         if self.changes(key) and not any(node.former for node in self.recorded[key].nodes):
@@ -180,8 +183,9 @@ class ActiveSchema:
     def self_described(self) -> set[str]:
         """The commands whose calls are logged in this release's schema, together with that schema.
 
-        In the recorded schema they have fields that this release lacks. Such a call would be
-        unreadable if this release became active while the call is on its way to the log.
+        For these commands, the recorded schema has fields that this release lacks or has renamed. A
+        call in the recorded schema would be unreadable if this release became active while the call
+        is on its way to the log.
         """
         return {
             key
@@ -190,7 +194,7 @@ class ActiveSchema:
         }
 
     def project(self, key: str, plain: Any) -> Any:
-        """Like `write`, but leave out new fields with any value, and keep what does not fit."""
+        """Like `write`, but drop new fields whatever their values, and never raise. For digests."""
         if not self.is_own and key in self:
             with suppress(Untranslatable):
                 return self._projectors[key].translate(plain)

@@ -20,7 +20,7 @@ PREFIX: Final = b"\xd8\x3e"
 GAP: Final = b""
 
 CALL_OVERHEAD_BYTES: Final = 8
-"""A batch is at most so much larger than its calls, for each of them."""
+"""The most bytes that a batch adds for each of its calls."""
 
 
 def join_calls(calls: Sequence[bytes]) -> bytes:

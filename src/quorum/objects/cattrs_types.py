@@ -71,10 +71,10 @@ _TIMESTAMP_YEARS: Final = range(1700, 2240)
 """The years in which a float has room for the microseconds of a timestamp."""
 
 _RUN_ITEMS: Final = 10_000
-"""Elements of a set that are sorted at once, which takes about as long as one turn of a thread."""
+"""How many elements of a set are sorted at once. That takes about one time slice of a thread."""
 
 _UNKNOWN_MEMBERS_MAX: Final = 1024
-"""The unknown members of enums that are remembered."""
+"""How many objects for unknown members of enums are cached."""
 
 _accepts_unknown_members: ContextVar[bool] = ContextVar("accepts_unknown_members", default=False)
 
@@ -171,7 +171,7 @@ class Converter(Cbor2Converter):
         return read_frozen if late else read
 
     def _overrides(self, annotation: Any) -> dict[str, Any]:
-        """Tell cattrs of the fields that are local, and of those whose types it would mistake."""
+        """Tell cattrs which fields to omit as local, and which have types that it would misread."""
 
         def with_hooks(hooks: Hooks) -> Any:
             return override(struct_hook=lambda it, _: hooks.typed(it), unstruct_hook=hooks.plain)
@@ -185,7 +185,8 @@ class Converter(Cbor2Converter):
         return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
 
     def _typed_scalar(self, value: Any, kind: Any) -> Any:
-        if value.__class__ is kind or kind is Final:  # cattrs chose this hook by the default
+        # For a bare `Final`, cattrs has chosen this hook by the type of the default.
+        if value.__class__ is kind or kind is Final:
             return value
         return _choice(value, kind) if isinstance(kind, EnumType) else self.coerce(value, kind)
 
@@ -194,7 +195,7 @@ class Converter(Cbor2Converter):
         return Hooks(self.get_unstructure_hook(kind), lambda plain: read(plain, kind))
 
     def _check_parts(self, kind: Any, seen: set[Any]) -> None:
-        """Look up the hooks that would otherwise be looked up, and missed, at their first use."""
+        """Look up the hooks of all inner types now, so that an unsupported one fails early."""
         origin, parts = get_origin(kind) or kind, list(get_args(kind))
         if origin in (Annotated, Literal):
             parts = parts[:1] if origin is Annotated else []
@@ -300,7 +301,7 @@ def _lacks_arguments(kind: Any) -> bool:
 
 
 def _choice(plain: Any, kind: Any) -> Any:
-    """Return a member of an enum or a `Literal`. An answer may have an unknown one."""
+    """Return a member of an enum or a `Literal`; see `from_other_release` for unknown ones."""
     if isinstance(plain, list) and isinstance(kind, EnumType):  # a tuple is decoded as a list
         members: Any = kind
         for member in members:
@@ -316,7 +317,7 @@ def _choice(plain: Any, kind: Any) -> Any:
 
 @lru_cache(_UNKNOWN_MEMBERS_MAX)
 def _unknown_member(kind: Any, value: Any) -> Any:
-    """Return an object of an enum that is none of its members, and is the same for each value."""
+    """Return a stand-in for an unknown member of an enum; the same object for the same value."""
     base: Any = next((each for each in (str, int, float, bytes) if issubclass(kind, each)), None)
     member = object.__new__(kind) if base is None else base.__new__(kind, value)
     member._name_, member._value_ = str(value), value

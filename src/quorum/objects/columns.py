@@ -15,8 +15,9 @@ Columns describe themselves: `plain_of` turns them into what `Form.plain` return
 type. The translation between releases works on that, and so does a reader whose classes differ.
 The columns depend only on the values, not on which of them are the same object.
 
-Exact scalars always come back unchanged, and so do lists, tuples, dicts and simple records of such
-values: a look at their classes verifies them. All other columns are read back and compared.
+A snapshot must restore exactly what was saved. Scalars of exactly the annotated class always come
+back unchanged, and so do lists, tuples, dicts and simple records of them. For these, checking their
+classes is enough. All other columns are decoded again and compared.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
 """Makes records from the values of their fields, with one list for each field."""
 
 LEVELS_MAX: Final = 10
-"""Values that are nested more deeply are rows. This also ends a type that refers to itself."""
+"""Values that are nested more deeply are stored as rows. This also limits recursive types."""
 
 _SCALARS: Final = (str, int, bytes, bool, float)
 
@@ -80,13 +81,16 @@ class Columns:
         verify: bool = True,
         is_immutable: bool = False,
     ) -> None:
-        """With `is_immutable`, nothing in such a value can change, and equal parts are shared."""
+        """`is_immutable` promises that no such value changes, so equal parts may be one object."""
         self._converter, self._is_immutable = converter, is_immutable
         self._layout_of = cache(self._new_layout)
         self._layout = self._layout_of(kind, 0, verify=verify)
 
     def pack(self, value: Any) -> Column:
-        """Return the column of one value. With `verify`, raise any error if that would change."""
+        """Return the column of one value.
+
+        With `verify`, raise if it would not come back unchanged.
+        """
         return self._layout.pack([value])
 
     def unpack(self, column: Column) -> Any:
@@ -134,13 +138,15 @@ class Columns:
         kind = get_origin(annotation) or annotation
         held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
         hints, is_simple = field_hints(kind), only_stores_fields(kind)
-        verify = is_simple and rows.depth_max is not None  # another record is verified as a whole
+        # A record that runs code when it is made is verified as a whole.
+        verify = is_simple and rows.depth_max is not None
         types = [filled(hints.get(name, Any), held) for name in field_names(kind) or ()]
         parts = [self._layout_of(one, level + 1, verify=verify) for one in types]
         defaults: dict[str, Any] = {}
         if self._is_immutable and self._converter.omits_defaults(kind):
             for name, default in field_defaults(kind).items():
-                with suppress(TypeError, LookupError):  # it depends on the record, or is none
+                # The default depends on the record, or there is no fixed one.
+                with suppress(TypeError, LookupError):
                     defaults |= {name: default()} if default else {}
         make = self.maker(annotation)
         return _Records(rows.form, rows.depth_max, kind, parts, defaults, make, is_simple)
@@ -158,7 +164,7 @@ def plain_of(column: Column) -> Any:
 
 @attrs.frozen
 class _Layout:
-    """Converts a block of values. This class writes rows; its subclasses do so if nothing fits."""
+    """Converts a block of values to rows. Subclasses try a better layout, and fall back to rows."""
 
     form: Form
     depth_max: int | None
@@ -192,7 +198,9 @@ class _Scalars(_Layout):
     def _split(self, values: list[Any]) -> Column | None:
         if not _are_all(self.kind, values):
             return None
-        return ["rows", values] if self.kind is float else _pack_scalars(values)  # -0.0 equals 0.0
+        # Floats are never stored as "repeated", because -0.0 and 0.0 are equal, and would be
+        # merged.
+        return ["rows", values] if self.kind is float else _pack_scalars(values)
 
     def unpack(self, column: Column, size: int) -> list[Any]:
         values = _plain(column, size)
@@ -290,7 +298,7 @@ class _Containers(_Split):
         return [self._name, _pack_scalars(list(lengths)), *packed]
 
     def _is_exact(self, _values: list[Any]) -> bool:
-        """Return False for keys with parts: after a change in place, two of them may be equal."""
+        """Return False for keys with parts, because changes in place may have made two equal."""
         return self.kind is not dict or not isinstance(self.parts[0], _Split)
 
     def unpack(self, column: Column, size: int) -> list[Any]:
@@ -355,7 +363,7 @@ def _containers(
 
 
 def _pack_scalars(values: list[Any]) -> Column:
-    """Return the column of scalars that nothing tells apart if they are equal."""
+    """Return a column of scalars, storing each distinct value once if many are repeated."""
     distinct = dict.fromkeys(values)
     if 2 * len(distinct) > len(values):
         return ["rows", values]
@@ -370,6 +378,9 @@ def _are_all(kind: type, values: list[Any]) -> bool:
 
 
 def _is_record(kind: Any) -> bool:
-    """Return False for a class that has more than its fields, as a model has those that are set."""
+    """Return whether a class is fully described by its fields.
+
+    A pydantic model is not: it also knows which of its fields were set.
+    """
     has_fields = isinstance(kind, type) and bool(field_names(kind))
     return has_fields and not (is_model(kind) or local_fields(kind) or has_overrides(kind))

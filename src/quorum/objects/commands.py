@@ -50,10 +50,10 @@ Path: TypeAlias = tuple[str, ...]
 _NAMED: Final = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
 
 ARGUMENT_DEPTH_MAX: Final = 100
-"""Levels of nesting in an argument: few enough that a state which stores it has a snapshot."""
+"""The deepest nesting of an argument. A state that stores it must still fit into a snapshot."""
 
 _SHARED: Final = ""
-"""The key, among the arguments of a call, for the places of objects that it has several times."""
+"""The key, among a call's arguments, of the list of objects that occur more than once in them."""
 
 _MARK: Final = "__quorum_command__"
 
@@ -68,7 +68,10 @@ class CommandMethod:
     def __init__(self, method: Callable[..., Any], name: str, version: int = 1) -> None:
         self.method, self.name = method, name
         self.version = version
-        """The highest version that the declaration names, as a class of release 0.3 may."""
+        """The highest version that the decorator names.
+
+        Only classes written for quorumkit 0.3 do.
+        """
         self.may_call_with_moment = False
         """True if it may call another command that takes a `Moment`."""
         self._held: Mapping[Any, Any] = {}
@@ -101,7 +104,7 @@ class CommandMethod:
 
     @property
     def uses_moment(self) -> bool:
-        """True if a call may see its log index, so that it cannot share that with another one."""
+        """True if a call may use its log index. Two such calls must not share an entry."""
         return self.may_call_with_moment or self.moment is not None
 
     @cached_property
@@ -110,7 +113,7 @@ class CommandMethod:
         return list(inspect.signature(self.method).parameters).index(self.moment or "") - 1
 
     def call_within(self, moment: Moment, target: Any, args: Any, kwargs: dict[str, Any]) -> Any:
-        """Call the method within the command of this moment, and pass the moment on."""
+        """Call the method from within another command, and pass that command's `Moment` on."""
         if (name := self.moment) is not None:
             position = self._moment_position
             if position >= len(args):
@@ -190,7 +193,8 @@ class CommandMethod:
         """
         plain = self._bind(args, kwargs)
         if not self._are_plain(plain):
-            with from_other_release():  # the client may write back what it has read
+            # The client may send back an unknown member of an enum that it has read.
+            with from_other_release():
                 plain = self._pack(plain)
         call = [self.name_at(path), plain, self.arguments_schema.encoded]
         return cbor2.dumps([*call, True] if self._lacks_types else call)
@@ -310,7 +314,8 @@ class CommandMethod:
         forms = self._forms
         typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
         for name in forms.keys() - typed.keys():
-            typed[name] = deepcopy(self._signature.parameters[name].default)  # it may be stored
+            # Copy it, because the command may store it and change it later.
+            typed[name] = deepcopy(self._signature.parameters[name].default)
         if _SHARED in plain:
             share(typed, plain[_SHARED])
         return typed
@@ -393,8 +398,9 @@ def command(
 
 
 def _guarded(known: CommandMethod) -> Callable[..., Any]:
-    """Return the function that the class has in place of the method of a command."""
-    known.method.__dict__[_MARK] = known  # `wraps` copies it, also that of an outer decorator
+    """Return the wrapper that replaces a command's method, and refuses direct calls."""
+    # `wraps` copies this mark to our wrapper, and to those of outer decorators.
+    known.method.__dict__[_MARK] = known
 
     @wraps(known.method)
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:

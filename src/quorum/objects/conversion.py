@@ -85,7 +85,7 @@ def needs_no_type(kind: Any) -> bool:
 
 
 def check_same_types(sent: Any, kept: Any) -> None:
-    """Raise TypeError if a scalar of a plain value has another type in its copy.
+    """Raise TypeError if a scalar in `sent` has another type at the same place in `kept`.
 
     Fields that only one of them has are ignored, because another release may have added them.
     """

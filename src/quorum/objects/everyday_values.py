@@ -1,4 +1,4 @@
-"""Converts the values of which an annotation does not say enough.
+"""Converts values that an annotation does not describe completely.
 
 These are a `deque` with a `maxlen`, a `defaultdict`, and a time where the annotation is `Any`. Such
 a value is *labelled*: it is written as a map whose only key says what it is.
@@ -7,7 +7,8 @@ a value is *labelled*: it is written as a map whose only key says what it is.
     {"~defaultdict": [a default value, items]}
     {"~datetime": the converted time}            and the same for `date`, `time` and `timedelta`
 
-A `defaultdict` is stored with a value that its factory has made, because no function can be stored.
+A function cannot be stored, so the factory of a `defaultdict` is stored as one value that it has
+made.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _LABELS: Final = {DEQUE, DEFAULTDICT, *_TIMES}
 
 
 class StoredDefaultDict(defaultdict[Any, Any]):
-    """A `defaultdict` to which a query adds no key, since only one server would have that key."""
+    """A `defaultdict` to which a query adds no key, because only one server would get that key."""
 
     __slots__ = ()
 
@@ -117,7 +118,7 @@ def untyped_hooks(hooks_of: Callable[[Any], Hooks], convert: Callable[[Any], Any
 
     def plain(value: Any) -> Any:
         kind = value.__class__
-        if kind in SCALARS or kind is object:  # CBOR refuses the latter
+        if kind in SCALARS or kind is object:  # a bare `object()` is left for CBOR to refuse
             return value
         if kind in _TIME_LABELS:
             return {_TIME_LABELS[kind]: hooks_of(kind).plain(value)}

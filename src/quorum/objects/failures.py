@@ -25,12 +25,15 @@ from quorum.objects.object_graph import difference, field_names, has_more_values
 from quorum.objects.tuples import TUPLE_ENCODERS, loads_with_tuples
 
 VALUES_MAX: Final = 256
-"""The values in one argument or attribute; 1 KiB of text counts as one. Larger ones stay behind."""
+"""The size limit of one argument or attribute of an exception, in values; 1 KiB of text is one.
+
+A larger one is not sent to the caller.
+"""
 
 _DEPTH_MAX: Final = 8
 
 _MISLEADING: Final = (QuorumError, StopIteration, StopAsyncIteration, BaseExceptionGroup)
-"""These would mean something else to the caller than that its command has failed."""
+"""Classes that are not raised as themselves, because the caller would misunderstand them."""
 
 
 def failure_of(error: Exception) -> Failed:
@@ -82,13 +85,13 @@ def _with_attributes(error: CommandFailed, attributes: Mapping[str, Any]) -> Com
 
 
 def _reduce(error: Any) -> tuple[Any, ...]:
-    """Tell `pickle` and `copy` to make the error again, as after the network."""
+    """Tell `pickle` and `copy` to rebuild the error with `as_own_type`, as a remote caller does."""
     classes = [kind for kind in type(error).__mro__ if _is_importable(kind)]
     return _rebuild, (classes, {**vars(error), "args": error.args})
 
 
 def _rebuild(_imported: object, attributes: Mapping[str, Any]) -> CommandFailed:
-    """Return a copy of an error. To read the first argument, `pickle` has imported its classes."""
+    """Return a copy of an error. The first argument only makes `pickle` import its classes."""
     failed = CommandFailed(attributes["_reason"], details=attributes["_encoded"])
     return _with_attributes(as_own_type(failed), attributes)
 

@@ -1,7 +1,8 @@
 """Finds the commands that may call another command which takes a `Moment`.
 
-Such a call needs a log entry of its own, because the inner command may use the log index as a
-unique number, as a lock does for its token. All other calls can share entries, which is faster.
+Such a call must not share its log entry with another such call, because the inner command may use
+the log index as a unique number, as a lock does for its token. All other calls can share entries
+freely, which is faster.
 """
 
 from __future__ import annotations

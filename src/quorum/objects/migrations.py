@@ -64,7 +64,8 @@ def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
 def source_of(method: Callable[[Any], None]) -> tuple[int, str]:
     """Return the first line of a migration, and the text of its module if that is installed.
 
-    That tells a corrected migration from the one that has failed, in any version of Python.
+    These go into the number of the release, so a corrected migration counts as a new release.
+    Unlike bytecode, they are the same in every version of Python.
     """
     method, text = inspect.unwrap(method), ""
     with suppress(OSError, TypeError):

@@ -27,10 +27,10 @@ DEPTH_MAX: Final = 200
 """Levels of nesting in a state or a result. More come too close to Python's recursion limit."""
 
 BLOCK: Final = 2048
-"""The values in one loop that runs in C. No other thread runs meanwhile."""
+"""How many values one loop in C handles at a time. No other thread runs during such a loop."""
 
 LOCAL: Final = "quorum.local"
-"""The key in the metadata of an attrs field that stays in its process, and counts as no field."""
+"""A key in the metadata of an attrs field. Such a field is never stored or sent."""
 
 _SEQUENCES: Final = (list, tuple, deque)
 _DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
@@ -138,7 +138,7 @@ def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
 
 
 def are_only_parts(kind: type, values: list[Any]) -> bool:
-    """Return whether these values of one class have nothing but their `columns_of`."""
+    """Return whether `columns_of` covers all the data in these values of one class."""
     if (names := field_names(kind)) is None or is_model(kind):
         return kind in (list, tuple, dict)
     attributes = chain.from_iterable(map(vars, values)) if hasattr(values[0], "__dict__") else ()
@@ -235,7 +235,8 @@ def _behave_alike(value: Any, copy: Any, depth_max: int) -> bool:
             return one is other
         return difference(one(), other(), depth_max - 1) is None
     if value.__class__ in CUSTOM_TYPES and value.__class__.__eq__ is not object.__eq__:
-        return (value == copy) is not False  # arrays compare item by item
+        # NumPy's arrays compare item by item, and return an array instead of a bool.
+        return (value == copy) is not False
     return True
 
 

@@ -33,7 +33,7 @@ from quorum.objects.shared_objects import Place, may_have_shared, name_of, share
 from quorum.objects.translation import Untranslatable
 
 _CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
-"""Levels of CBOR: those of a column that was read back alone, and of the columns around it."""
+"""The deepest CBOR in a snapshot: a column of the deepest value, inside further columns."""
 
 _STATE_KEY: Final = "state"
 
@@ -76,7 +76,8 @@ class ObjectSnapshots:
     def with_recorded_defaults(self, state: object, schema: ActiveSchema) -> Any:
         """Return a new object with the defaults that the cluster has begun with."""
         plain = self._form.plain(state)
-        with suppress(Untranslatable):  # then the comparison of the servers finds the difference
+        # If that fails, keep our defaults. The comparison of states then reports the difference.
+        with suppress(Untranslatable):
             initial = self._form.typed(schema.initial_state(plain))
             if self.encode_shared(initial, None) != self.encode_shared(state, None):
                 return initial
@@ -147,7 +148,9 @@ class ObjectSnapshots:
         """Return a snapshot that restores exactly this object, or raise `ValueError`."""
         shared = shared_places(state) if may_have_shared(state) else []
         if schema is None or not schema.changes(STATE):
-            with suppress(Exception):  # a single row may still work, or else names the field
+            # If columns fail, try a single row below. That may work, or else its error names the
+            # field.
+            with suppress(Exception):
                 data = self._encode(self._columns.pack(state), schema, shared)
                 if shared:
                     _compare(state, self._decode(data)[0], shared)

@@ -94,11 +94,14 @@ def _extra_type(kind: Any) -> Any:
 
 
 def _stored_type(kind: Any, field: Any) -> Any:
-    """Return the type of the values that a field really has, which its annotation may not admit."""
+    """Return the type of the values that a field can really hold.
+
+    That may be wider than its annotation, because of `use_enum_values` or an unvalidated default.
+    """
     annotation = field.annotation
     if kind.model_config.get("use_enum_values"):
         annotation = _with_enum_values(annotation)
-    default = type(field.default)  # it is not validated, as in `name: str = None`
+    default = type(field.default)  # pydantic does not validate defaults, as in `name: str = None`
     if (default is NoneType and annotation is not Any) or _is_other_class(default, annotation):
         return Union[annotation, default]  # noqa: UP007 - not every annotation has `|`
     return annotation
@@ -138,7 +141,8 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     is_table = kind.model_config.get("table")
 
     @cache
-    def fields() -> dict[str, Hooks]:  # not before, because a model may refer to itself
+    # Resolved at the first use, because a model may refer to itself.
+    def fields() -> dict[str, Hooks]:
         return {name: hooks_of(each) for name, each in model_types(kind).items()}
 
     def to_plain(model: Any) -> dict[str, Any]:

@@ -117,7 +117,7 @@ class Replicated(StateMachine, Generic[S]):
         self.active = 1
         """The cluster's version at the last applied entry."""
         self.schema: ActiveSchema | None = None
-        """The schema that the cluster has recorded; None before the version's first command."""
+        """The schema that the cluster has recorded; None until a version's first command."""
         self._former: ActiveSchema | None = None
         self.in_thread = getattr(type(state), "in_thread", False) is True
         self.call_bytes_max = call_bytes_max
@@ -150,10 +150,11 @@ class Replicated(StateMachine, Generic[S]):
     ) -> bytes:
         """Encode a call that every server can apply, or raise `NotUpgraded`.
 
-        While `schema` is None, that is true only if this machine is up to date.
+        While `schema` is None, the caller must first make sure that this replica is up to date.
+        Otherwise the cluster may already have recorded a schema that this replica does not know.
         """
         name, plain = command.name_at(path), command.plain_arguments(args, kwargs)
-        schema = self.schema  # the machine's thread may change it
+        schema = self.schema  # read it once, because the machine's thread may replace it
         if schema is None:
             return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
         if name not in schema:
@@ -191,7 +192,7 @@ class Replicated(StateMachine, Generic[S]):
         return any(part_of(state, path) is target for state in states for path in self.paths)
 
     def attach(self, replica: Any, start: Callable[..., None]) -> None:
-        """Learn of the `Replica` that serves this machine. `start` runs a task beside it."""
+        """A hook for subclasses: gets this machine's `Replica`, and `start` to run tasks."""
 
     def find(self, path: Path, method: Callable[..., Any]) -> CommandMethod:
         """Return the command for `method` of the object at this field path.
@@ -291,8 +292,9 @@ class Replicated(StateMachine, Generic[S]):
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Call `_after_recovery(at)` of the object and of all objects in it.
 
-        That may change a part which the release of the backup did not have. The new cluster then
-        records a schema of its own, as after a bootstrap.
+        The method may change a part that the release of the backup did not have, so that the state
+        no longer fits the recorded schema. The new cluster then records a schema of its own, as
+        after a bootstrap.
         """
         self._is_unchanged = False
         moment = Moment(index, stamp / 1000, self.active)
@@ -311,7 +313,8 @@ class Replicated(StateMachine, Generic[S]):
 
     def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
-        # A release without a higher version would wait for ever for the upgrade.
+        # A state that does not fit the recorded schema is refused only while an upgrade to a higher
+        # version is pending. Without one, no snapshot might ever succeed again.
         return self._snapshots.take(self.state, self.schema, strict=self.version > self.active)
 
     def state_digest(self) -> bytes:
@@ -320,7 +323,10 @@ class Replicated(StateMachine, Generic[S]):
 
     @property
     def digest_format(self) -> bytes:
-        """This release's own schema, while none is active or this release drops stored values."""
+        """Empty if all releases write equal digests; otherwise our own schema.
+
+        They do not while no schema is recorded, or if this release drops stored values.
+        """
         schema = self.schema
         is_comparable = schema is not None and not schema.drops_values
         return b"" if is_comparable else encode_schemas({STATE: self.schemas[STATE]})
@@ -348,7 +354,11 @@ class Replicated(StateMachine, Generic[S]):
         self._is_unchanged = False
 
     def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
-        """Return the schema that an entry carries. Of commands, a version's first records it."""
+        """Parse the schema that an entry carries, and make it the active one if that is due.
+
+        That is so for an entry of `encode_schema` (`replace`), and for the first command of a
+        version.
+        """
         schema = self._parse_schemas(data)
         if replace or self.schema is None:
             schema.check_follows(self.schema or self._former)
@@ -364,7 +374,8 @@ class Replicated(StateMachine, Generic[S]):
         """Encode a result in the active schema if possible, since sessions store it."""
         try:
             plain = command.plain_result(result)
-        except TypeError:  # its text may differ between replicas
+        except TypeError:
+            # The error's text may differ between replicas, so it is not in the result.
             return WithoutResult(
                 f"the result of {command}, of type {type(result).__name__}, cannot be serialized "
                 f"unchanged: return what its annotation says, or correct the annotation"
@@ -416,7 +427,7 @@ class Replicated(StateMachine, Generic[S]):
             name = plain = schema = None
         if not (isinstance(name, str) and isinstance(plain, dict)):
             return Failed("this is not an encoded method call: use `Replica.do`")
-        if carried and not name:  # see `encode_schema`
+        if carried and not name:  # an entry of `encode_schema` calls no command
             return b""
         self._is_unchanged = False
         (path, command, attribute), arguments = self._read_call(name, plain, schema, index)

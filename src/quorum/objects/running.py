@@ -1,7 +1,8 @@
 """Tells the code of a replicated object whether a command or a query is running.
 
-A command that another command calls takes its `Moment` from here. A command that is called outside
-of any, on an object that a server holds, is refused: its change would be in no log.
+When one command calls another, the inner one gets its `Moment` from here. If application code calls
+a command directly, on an object that a server holds, the call is refused: the change would not be
+in the log, so the other servers would never see it.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Running(NamedTuple):
     call_bytes: int = 0
     """The size of the call in the log."""
     encode_result: Callable[[Any], object] = lambda _result: None
-    """Returns the bytes of a result in the active schema; anything else if it is no result."""
+    """Encodes a result in the active schema. It returns no bytes object if that is impossible."""
 
 
 RUNNING: ContextVar[Running | None] = ContextVar("running", default=None)

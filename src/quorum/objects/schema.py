@@ -61,7 +61,10 @@ class Field(NamedTuple):
     default: bytes | None
     """The default in CBOR, `UNKNOWN_DEFAULT`, or None if the field is required."""
     from_factory: bool = False
-    """True if the default may differ between processes. Only the release itself knows this."""
+    """True if a factory makes the default, so it may differ between processes.
+
+    It is not encoded.
+    """
 
 
 class Node(NamedTuple):
@@ -76,7 +79,7 @@ class Node(NamedTuple):
     values: Sequence[bytes] = ()
     """The members of an enum or a `Literal`, in CBOR."""
     names: Sequence[str] = ()
-    """The names of an enum's members or a `NamedTuple`'s items. They show if one has moved."""
+    """The names of an enum's members or a `NamedTuple`'s items, to notice a changed order."""
     former: Mapping[str, str | None] = {}
     """The `former_fields` of a record. They are encoded in place of `names`, which 0.3 ignores."""
 

@@ -1,14 +1,14 @@
 """Translates encoded values from the schema of one release to that of another.
 
-A translation loses nothing that the user has not declared:
+A translation loses no data, unless the user has declared that it may:
 
 - A field that the target does not know is left out if it has its default. A reader that knows the
   field fills that default in again.
 - A field is renamed or dropped as `@former_fields` says.
 - Any other value is kept if it means the same in the target. Otherwise it is `Untranslatable`.
 
-So whether two releases can work together depends on the values, not on the types alone. Values are
-plain: converted, but not yet CBOR.
+So whether two releases can work together depends on the values, not on the types alone. All values
+here are *plain*: converted to the types that CBOR supports, but not yet encoded.
 """
 
 from __future__ import annotations
@@ -74,14 +74,17 @@ class Untranslatable(ValueError):
 
 
 class Purpose(Enum):
-    """Why a value is translated. That decides about the fields which only one schema has."""
+    """Why a value is translated. This decides what happens to fields that only one schema has."""
 
     REQUEST = auto()
-    """A server reads a client's call. It fills in any default before it writes the log."""
+    """A server reads a client's call. Any default will do, because the log gets its value."""
     READ = auto()
     """A server reads stored data. All servers must fill in the same, so defaults must be fixed."""
     WRITE = auto()
-    """A server stores data. It writes the fields that it lacks too, with their fixed defaults."""
+    """A server stores data.
+
+    It adds the target's fields that it lacks, with their fixed defaults.
+    """
     PROJECT = auto()
     """Like `WRITE`, but unknown fields are left out with any value, for a comparison of states."""
     ANSWER = auto()
@@ -104,9 +107,12 @@ class Difference(NamedTuple):
         "type",
         "order",
     ]
-    """A `field` has a fixed default. `renamed` and `dropped` fields are declared. An `absent` one
-    is only in the target. A `member` is one of an enum or of a union. `value` is that of an enum's
-    member."""
+    """A `field` is only in the source, and has a fixed default.
+
+    A `renamed` or `dropped` field is declared with `@former_fields`. An `absent` field is only in
+    the target. A `member` belongs to an enum or a union. `value` means that a member of an enum has
+    another value.
+    """
     fields: tuple[Field, Field] | None = None
     """The field in the source and in the target, if its `default` differs."""
 
@@ -178,7 +184,8 @@ class Translator:
     def _record_for(self, value: Any, source: Type, target: Type) -> Node | None:
         """Return the target's class for a record that lacks a required field of it, if any.
 
-        That field may have another name here. If not, `_record` names it in its error.
+        The required field may only have been renamed. If it is really missing, `_record` raises an
+        error that names it.
         """
         if not isinstance(value, Mapping):
             return None
@@ -215,7 +222,10 @@ class Translator:
         return self._drops_any or (name in theirs.former and self._purpose is not Purpose.WRITE)
 
     def _absent_fields(self, ours: Node, theirs: Node) -> dict[str, bytes | None]:
-        """Return the defaults of the target's own fields, except those that its reader fills in."""
+        """Return the fields that only the target has, with their defaults.
+
+        Fields that the reader of the value will fill in itself are left out.
+        """
         if self._purpose in (Purpose.REQUEST, Purpose.ANSWER) or ours.kind != "record":
             return {}
         known = {_name_in(theirs, ours, name) for name in ours.fields}
@@ -315,7 +325,7 @@ def read_answer(plain: Any, typed: Callable[[Any], T], schema: Callable[[], Sche
 
     Unknown fields are then left out, and an enum gets an object for each unknown member.
     """
-    with suppress(Exception):  # the second attempt raises it again
+    with suppress(Exception):  # if this fails, translate first; a real error is then raised again
         return typed(plain)
     with from_other_release():
         return typed(Translator(None, schema()).translate(plain))
@@ -329,7 +339,7 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
     if sender == own.encoded:
         return plain
     if len(sender) > SCHEMA_BYTES_MAX:
-        return plain  # new fields are then refused
+        return plain  # too large to translate, so any new fields will be refused
     theirs = Schema.from_plain(cbor2.loads(sender, **STRICT))
     fields = (each.type for node in theirs.nodes for each in node.fields.values())
     parts = (each for node in theirs.nodes for each in node.parts)
@@ -347,7 +357,7 @@ def _name_in(theirs: Node, ours: Node, name: str) -> str:
 
 
 def _has_moved(ours: Node, theirs: Node, value: Any) -> bool:
-    """Return whether the target reads a value as another member of its enum, or swaps its items."""
+    """Return whether the target would misread a value, because members or items were reordered."""
     if ours.kind != theirs.kind or not ours.names:
         return False
     if ours.kind == "tuple":

@@ -34,11 +34,11 @@ def dumps_with_tuples(plain: Any) -> bytes:
     """Encode a converted value, and mark each `UntypedTuple` in it."""
     if isinstance(plain, list | tuple | dict):
         return cbor2.dumps(plain, encoders=_UNTYPED_ENCODERS)
-    return cbor2.dumps(plain)  # this is faster
+    return cbor2.dumps(plain)  # faster without `encoders`
 
 
 def loads_with_tuples(data: bytes) -> Any:
     """Decode CBOR in which tuples may be marked."""
     if _MARK in data:
         return cbor2.loads(data, semantic_decoders=TUPLE_DECODERS)
-    return cbor2.loads(data)  # this is faster
+    return cbor2.loads(data)  # faster without `semantic_decoders`

@@ -53,7 +53,7 @@ class StoredSnapshot(Protocol):
 
 
 class IncomingSnapshot(Protocol):
-    """A snapshot that arrives in pieces. It exists only after `save`, whatever happens."""
+    """A snapshot that arrives in pieces. Until `save` it is not visible, even after a crash."""
 
     @property
     def size(self) -> int:
@@ -125,7 +125,8 @@ class Storage(Protocol):
 
         After an error no later call may succeed: a failed sync may have dropped data that a second
         sync would report as written. The exception is `DiskFull`, which says that the batch can be
-        repeated after a trim. While an optional attribute `is_full` is true, a trim keeps no tail.
+        repeated after a trim. A storage may have an attribute `is_full`. While that is true, the
+        server keeps no old entries for lagging followers when it trims the log.
         """
         ...
 

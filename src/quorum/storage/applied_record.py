@@ -3,10 +3,10 @@
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
     code       length u32 · CRC-32 u32 · JSON with the server ID and the checksums of the commands
 
-The progress is overwritten before each answer, but never synced. So it survives the end of the
-process, and may be older after a power cut. The code is written and synced once for each start.
-A record that is missing or damaged only means that nothing is known, as in a directory of 0.3.
-Release 0.3 ignores the file.
+The progress is overwritten before each answer, but never synced. So it survives a crash of the
+process, but may be outdated after a power cut. The code is written and synced once for each start.
+If the record is missing or damaged, the server simply cannot check its replay, as with a directory
+of quorumkit 0.3. That version ignores the file.
 """
 
 from __future__ import annotations
@@ -39,8 +39,11 @@ class AppliedRecord:
     term: Term
     """The term of the last applied entry."""
     led_term: Term
-    """A term that this server led, if it stopped cleanly after it had applied all that it had
-    committed; otherwise 0. It has acknowledged none of that term's remaining entries."""
+    """The last term that this server led, if it stopped cleanly and had applied all its commits.
+
+    Otherwise 0. No caller was told a result for the unapplied entries of that term, so it does not
+    matter if their code is edited.
+    """
     is_outvoted: bool
     """True if the server stopped while a majority had another state."""
 

@@ -20,9 +20,10 @@ longer needs are deleted. So besides the log and the active snapshot, a director
     - `FILL_BYTES` of reserved space in the last segment,
     - the reserve: `RESERVE_FILLS` times as much, and a quarter more than the largest snapshot.
 
-The order of operations matters in three places. A segment gets its name only when its opening is
-durable. The segment before is cut to its end only after that. Old segments are deleted one by one,
-beginning with the oldest, so that a crash never leaves a gap.
+The order of operations matters in three places. A segment gets its final name only when its first
+record, the *opening*, is durable. Only after that are the unused zeros cut off the previous
+segment. Old segments are deleted one by one, beginning with the oldest, so that a crash never
+leaves a gap.
 """
 
 from __future__ import annotations
@@ -66,11 +67,13 @@ SEGMENT_BYTES = 64 << 20
 """A segment of this size is full, and the next one begins."""
 
 TURN_BYTES = 64 << 10
-"""When a snapshot replaces entries, a new segment begins if the last one has this size: only whole
-segments can be deleted, and a restart reads all that are left."""
+"""When a snapshot replaces entries, a new segment begins if the current one has at least this size.
+
+Only whole segments can be deleted, and a restart must read all that are left.
+"""
 
 FILL_BYTES = 1 << 20
-"""Zeros that are written ahead at a time. Client commands cannot use the last quarter of them."""
+"""How many zeros are written ahead at a time. The last quarter is kept free of client commands."""
 
 RESERVE_FILLS = 4
 """The least size of the reserve, in units of `FILL_BYTES`: room for a segment and a small state."""
@@ -171,7 +174,8 @@ class JournalFiles:
             self._fill_reserve()
             least = RESERVE_FILLS * self._layout.fill_bytes
             if self._has_state_folder and shutil.disk_usage(directory).free < least:
-                self.reserve.lend()  # the machine may have stopped for lack of space
+                # The state machine may have stopped for lack of space, so give it the reserve.
+                self.reserve.lend()
         except BaseException:
             self.close()
             raise
@@ -223,8 +227,8 @@ class JournalFiles:
     def delete_unneeded(self) -> None:
         """Delete segments and snapshots that the state no longer needs. Any thread may call this.
 
-        A segment can go when the next one was opened with only trimmed entries before it. The
-        reserve gets the first of the freed space.
+        A segment can be deleted if all entries before the opening of the next segment are trimmed.
+        The freed space first refills the reserve.
         """
         while len(self._segments) > 1 and self._segments[1].last < self._outline.first:
             self._delete(segment_name(self._segments.pop(0).number))
@@ -295,7 +299,7 @@ class JournalFiles:
         return self._disk.read(directory / APPLIED_FILE) if exists else b""
 
     def save_applied(self, record: bytes) -> None:
-        """Write the record durably, and keep it open. It is overwritten, which needs no space."""
+        """Write the record durably, and keep its file open. Overwriting it needs no free space."""
         disk, layout = self._disk, self._layout
         is_new = APPLIED_FILE not in disk.names(layout.directory)
         self._applied = (disk.create if is_new else disk.reopen)(layout.directory / APPLIED_FILE)
@@ -375,7 +379,8 @@ class JournalFiles:
             fill_bytes=layout.fill_bytes if layout.sync else 0,
         )
         if layout.sync:
-            disk.sync_directory(layout.directory)  # a kill may have come before the last one
+            # The previous process may have been killed before it synced the directory.
+            disk.sync_directory(layout.directory)
         for name in self._spare_snapshots():
             self._delete(name)
         self.delete_unneeded()
@@ -415,13 +420,14 @@ class JournalFiles:
         layout, size = self._layout, 0
         if layout.sync:
             path = layout.directory / snapshot_name(self._outline.mark)
-            if not self._has_state_folder:  # else it is a checkpoint
+            # A machine on disk has only a tiny checkpoint, which needs no room.
+            if not self._has_state_folder:
                 with suppress(FileNotFoundError), closing(self._disk.open(path)) as snapshot:
                     size = snapshot.size
             self.reserve.fill(RESERVE_FILLS * layout.fill_bytes + size + size // 4)
 
     def _turn(self) -> None:
-        """Begin a new segment, if entries that are no longer needed fill much of the last one."""
+        """After a snapshot, begin a new segment unless the current one is small (`TURN_BYTES`)."""
         if self._open_writer.offset >= min(TURN_BYTES, self._layout.segment_bytes):
             self._open_segment(attempt=self.reserve.spend)
 
@@ -455,7 +461,9 @@ class JournalFiles:
             chain_end=chain_end,
             fill_bytes=fill_bytes,
         )
-        if before is not None:  # the new opening records its end, so it can be truncated
+        # The new opening proves where the previous segment ends, so its unused zeros can be cut
+        # off.
+        if before is not None:
             before.close()
             old = self._segments[-1] = evolve(self._segments[-1], size=before.offset)
             self._disk.truncate(layout.directory / segment_name(old.number), old.size)

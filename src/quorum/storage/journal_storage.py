@@ -53,21 +53,29 @@ from quorum.storage.worker_thread import Job, WorkerThread
 T = TypeVar("T")
 
 SHORT_SECONDS = 1e-3
-"""The event loop blocks for a write and sync that is expected to be faster than this, because a
-wake-up from the thread takes 100 to 400 µs on busy processors. It blocks for at most twice this
-time."""
+"""If a write and its sync are expected to be faster than this, the event loop blocks for them.
+
+That is cheaper than a wake-up from the thread, which takes 100 to 400 µs on busy processors. The
+loop blocks for at most twice this time.
+"""
 
 SHORT_ENTRIES = 32
 """The loop never blocks for a write of more entries, because it then has other work to do."""
 
 PROBE_WRITES = 64
-"""While writes seem slow (up to ten times `SHORT_SECONDS`), the loop still blocks for one in this
-many. That corrects the estimate, which otherwise includes the thread's wait for the GIL."""
+"""While writes seem slow (up to ten times `SHORT_SECONDS`), the loop still blocks for one write in
+this many.
+
+That corrects the estimate. While the loop runs, the measured time includes the thread's wait for
+the GIL, so writes seem slower than they are.
+"""
 
 CLOSE_SECONDS_MAX = 10.0
 """Seconds that `close` waits for a pending write. After that the thread closes the files itself."""
 
-_STEP = 1.25  # each write changes the estimated duration by this factor, so it follows the median
+# Each write moves the estimated duration up or down by this factor, so the estimate follows the
+# median.
+_STEP = 1.25
 
 
 class _InThread(Protocol):
@@ -232,7 +240,8 @@ class JournalStorage:
 
     async def persist(self, batch: Sequence[Persist]) -> None:
         """See `Storage.persist`."""
-        if self._started is not None:  # its order is the first one of the batch
+        # `persist_nowait` has already started the first write of this batch.
+        if self._started is not None:
             started, self._started = self._started, None
             await self._wait(started)
             batch = batch[1:]
@@ -385,7 +394,7 @@ class JournalStorage:
 
 
 def _describe(error: Exception) -> str:
-    """Describe an error; the text of an `OSError` has the file's name, its `repr` has not."""
+    """Describe an error. An `OSError` is shown as text, because its `repr` lacks the file name."""
     if not isinstance(error, OSError):
         return f"{error!r}"
     return "no space is left" if error.errno in NO_SPACE else f"{error}"

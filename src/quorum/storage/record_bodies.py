@@ -30,8 +30,11 @@ from quorum.core.messages import Members, NodeId, Term
 from quorum.storage.replay import Outline
 
 VERSION = 4
-"""The version of the journal's format. In all versions a segment begins with an opening, which has
-the same header and trailer, and the same first two bytes."""
+"""The version of the journal's format.
+
+In every version, a segment begins with an opening that has the same header, trailer and first two
+bytes. So each release can recognize the format of any other.
+"""
 
 NAME_BYTES_MAX = 255
 
@@ -173,7 +176,7 @@ def _operation(kind: int, content: bytes) -> tuple[bytes, bytes]:
     return _OPERATION.pack(kind, len(content)), content
 
 
-@lru_cache(16)  # every write repeats the vote
+@lru_cache(16)  # every write encodes the same vote again
 def _pack_name(name: str | None) -> bytes:
     if name is None:
         return _LENGTH.pack(_NO_NAME)

@@ -1,10 +1,10 @@
 """Read a journal's segments: the state that they hold, or an error that names the damage. No I/O.
 
-Segments are read in order. The first record of a segment is its opening: it names the server that
-owns the journal, and repeats the state that the segments before have left. It also continues the
-chain of records, so a segment that is missing, lost its end or belongs to another journal is
-noticed. Only in the last segment can a crash have torn a write: in the others, the opening of the
-next segment proves which record was the last one. `SegmentWriter.resume` erases a torn write.
+Segments are read in order. The first record of a segment is its *opening*: it names the server that
+owns the journal, and repeats the state at the end of the previous segments. It also continues the
+chain of records, so a segment that is missing, has lost its end or belongs to another journal is
+noticed. A crash can have torn a write only in the last segment: for each other segment, the opening
+of the next one proves which record was its last. `SegmentWriter.resume` erases a torn write.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ class SegmentSummary:
 
     number: int
     last: Index
-    """The last index of the log when the segment was opened; earlier segments have that entry."""
+    """The last index of the log when the segment was opened.
+
+    That entry is in an earlier segment.
+    """
     size: int
     """Bytes up to the end of the last record."""
 

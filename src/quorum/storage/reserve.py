@@ -24,7 +24,7 @@ class Reserve:
         self.is_needed = False
         """True if a write has found the disk full since the last `fill`."""
         self.is_lent = False
-        """True if a machine on disk has the space until the next `fill`. The log must not grow."""
+        """True from `lend` until the next `fill`. Meanwhile no commands may be added to the log."""
         self._disk, self._path = disk, directory / RESERVE_NAME
         self._lock = threading.Lock()
 
@@ -65,7 +65,11 @@ class Reserve:
         return write()
 
     def lend(self) -> None:
-        """Free the space for a machine on disk, which must apply the log and sync to compact it."""
+        """Free the reserve for a state machine on disk.
+
+        The log can be compacted only after that machine has applied it and synced, which needs
+        space.
+        """
         with self._lock:
             self.is_needed = self.is_lent = True
             if self._size():

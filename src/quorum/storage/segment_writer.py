@@ -29,8 +29,8 @@ class SegmentWriter:
     ) -> None:
         """Continue a file at `offset`; everything between there and `file_size` is zero.
 
-        `fill_bytes` is the number of zeros that are written ahead at a time. 0 means that neither
-        these zeros nor records are synced.
+        `fill_bytes` is the number of zeros that are written ahead at a time. With 0, no zeros are
+        written ahead, and records are not synced.
         """
         self.offset = offset
         """Bytes up to the end of the last record."""

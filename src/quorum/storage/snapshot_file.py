@@ -6,8 +6,8 @@
 The data may be larger than memory, so it is written and read in chunks. Its size and checksum are
 known only at the end, so the header is written last. The size of the header is known before.
 
-All that precedes the data has this layout in every version of the format. So its checksum tells the
-file of another release from one whose version is damaged.
+The part before the data has this layout in every version of the format. So its checksum shows
+whether an unknown version number comes from another release, or from damage.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from quorum.storage.disk import Disk, File, Source, finish
 from quorumkit.versions import check_format
 
 SNAPSHOT_SYNC_BYTES = 16 << 20
-"""A snapshot is synced after this many bytes, so that the log's syncs never wait for more."""
+"""A snapshot is synced after each such amount, so a sync of the log never waits behind more."""
 
 _MAGIC = b"QSNP"
 _VERSION = 3
@@ -173,7 +173,7 @@ class Draft:
         name = name or snapshot_name(self._mark)
         finish(self._disk, self._file, self._path, name, sync=self._sync)
         self._saved = True
-        self.discard()  # on Windows a removed file keeps its name for as long as it is open
+        self.discard()  # close the file: on Windows an open file keeps its name even if removed
 
     def discard(self) -> None:
         """Close the file, and remove it if it was not saved. Further calls do nothing."""

@@ -1,8 +1,8 @@
 """A thread that runs blocking calls for trio tasks, in order.
 
-`trio.to_thread.run_sync` costs about 75 µs more than the call itself; a thread that waits for calls
-costs 30 to 45 µs, which matters when a sync takes 50. A caller that expects a short call can also
-block the event loop until it ends, for a limited time; that costs 10 to 20 µs.
+`trio.to_thread.run_sync` adds about 75 µs to each call. A thread that waits for calls adds only 30
+to 45 µs, which matters when a sync itself takes 50 µs. A caller that expects a short call can also
+block the event loop until the call ends, for a limited time; that adds only 10 to 20 µs.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Job(Generic[T]):
 
     def __init__(self, call: Callable[[], T], lock: Lock) -> None:
         self._call = call
-        self._lock = lock  # for the next two fields
+        self._lock = lock  # it guards `_ended` and `_token`
         self._ended = False
         self._token: trio.lowlevel.TrioToken | None = None
         """The event loop in which the task sleeps, if it does."""

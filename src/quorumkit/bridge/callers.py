@@ -36,8 +36,9 @@ class Callers(ABC, Generic[W]):
     ) -> None:
         """`managers` are the context managers that the caller's objects come from.
 
-        Python ends a context manager when nothing refers to it. This reference keeps them open for
-        as long as the program uses an object, even if it did not keep the context manager itself.
+        Python ends a context manager when nothing refers to it. This reference keeps the managers
+        open for as long as the program uses one of their objects, even if the program did not keep
+        the manager itself.
         """
         self.portal = portal
         self._make_error = make_error
@@ -71,7 +72,10 @@ class Callers(ABC, Generic[W]):
             self.portal.call_soon(self._deliver)
 
     def _end_call(self, reply: Reply[T], writes: bool, result: Maybe[Any]) -> None:  # noqa: FBT001 - for `partial`
-        """Reply to a `Startable`. It ends with the portal as if it were one of its tasks."""
+        """Pass on the result of a `Startable`.
+
+        If it fails after the portal's end, raise `Ended`.
+        """
         if type(result) is Error and self.portal.ended:
             self.portal.refuse(interrupted(writes=writes), reply)
         else:
@@ -121,16 +125,20 @@ async def _run(
 
 
 def _for_caller(error: BaseException) -> Error:
-    """Return an error as a call's outcome, also `sys.exit`. Raise one that is meant for trio."""
+    """Return an error, even `SystemExit`, as the outcome for the caller.
+
+    A cancellation or a `KeyboardInterrupt` is meant for the trio task itself, so it is raised.
+    """
     if BaseExceptionGroup("", [error]).subgroup((trio.Cancelled, GeneratorExit, KeyboardInterrupt)):
         raise error
     return Error(error)
 
 
 class Startable(Cancellable, Protocol[T_co]):
-    """A call that needs no task of its own, which would cost more than the rest of it.
+    """A call that runs without a trio task, because a task would cost more than the call itself.
 
-    Its caller makes it, and the trio thread starts it. It may be cancelled before that.
+    The caller creates it in its own thread, and the trio thread starts it. It may be cancelled
+    before it has started.
     """
 
     writes: bool
@@ -161,7 +169,10 @@ class ContextTask(Generic[T]):
         self._left = trio.Event()
         self._interrupted = False
         self.problem: Exception | None = None
-        """The error with which it exited, if any. It takes precedence over the caller's errors."""
+        """The error with which the context manager exited.
+
+        It takes precedence over the caller's.
+        """
 
     async def enter(self) -> T:
         """Enter the context manager and return its value."""
@@ -201,7 +212,7 @@ class ContextTask(Generic[T]):
 
 
 def mark_use(value: object, *, is_used: bool) -> None:
-    """Tell the value of a context manager whether a block outside trio relies on it."""
+    """Tell a lease, such as a lock, whether a block outside the trio thread relies on it."""
     if isinstance(value, Leased):
         value.is_used_elsewhere = is_used
 
@@ -209,7 +220,8 @@ def mark_use(value: object, *, is_used: bool) -> None:
 class NextItem(Generic[T]):
     """The next item or error of an iterator in the trio thread, kept until a caller takes it.
 
-    So a caller that was cancelled while it was on the way does not miss it.
+    So if a caller is cancelled while the item is crossing between the threads, its next call still
+    gets that item.
     """
 
     def __init__(self, iterator: AsyncIterator[T]) -> None:
@@ -219,7 +231,7 @@ class NextItem(Generic[T]):
 
     async def fetch(self) -> None:
         """Wait until there is something to take."""
-        async with self._lock:  # a cancelled call may not have ended yet
+        async with self._lock:  # the `fetch` of a cancelled caller may still be running
             if not self._fetched:
                 try:
                     self._fetched.append(Value(await anext(self._iterator)))

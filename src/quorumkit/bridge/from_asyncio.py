@@ -65,16 +65,18 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             raise
 
     async def submit(self, call: Startable[T]) -> T:
-        """Like `run`, for a call without a task. The calls of one turn cross as one."""
+        """Like `run`, for a `Startable`. The calls of one turn go to the trio thread together."""
         if asyncio.get_running_loop() is not self.loop:
             return await AsyncioCallers(self.portal, self._make_error).submit(call)
         future: asyncio.Future[Maybe[T]] = self.loop.create_future()
         self._submitted.append((call, future))
         if not self._is_posted:
-            self._is_posted = True  # first, because the trio thread may take the calls at any time
+            # Set the flag before posting, because the trio thread may take the calls and clear it
+            # at once.
+            self._is_posted = True
             try:
                 self._post(self._start_submitted, self._refuse_submitted)
-            except Exception:  # in a forked process
+            except Exception:  # posting fails in a forked process
                 self._is_posted = False
                 self._submitted.clear()
                 raise
@@ -114,7 +116,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         return result
 
     async def run_to_end(self, function: Callable[[], Awaitable[T]]) -> T:
-        """Run an async function as a trio task, and let a cancellation of this task wait for it.
+        """Run an async function as a trio task. If this task is cancelled, still wait for it.
 
         The cancellation is then raised in place of the function's result or error.
         """
@@ -150,9 +152,10 @@ def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) 
 
 
 class AsyncioContext(AbstractAsyncContextManager[T]):
-    """A context manager of trio. When it ends by itself, the asyncio block is cancelled.
+    """Enters a context manager of trio from asyncio. If it ends early, the block is cancelled.
 
-    A lease is timed in this loop too, so its block ends on time even if the trio thread is busy.
+    If its value is a lease, such as a lock, the asyncio loop has a timer for it too. So the block
+    ends on time even if the trio thread is busy.
     """
 
     def __init__(self, callers: AsyncioCallers, manager: AbstractAsyncContextManager[T]) -> None:
@@ -178,7 +181,8 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
             if isinstance(value, Leased):
                 self._cancel_when_over(value)
             if self._cancelled:
-                await asyncio.sleep(0)  # raises, so the block does not begin
+                # This raises the pending cancellation, so the block does not begin.
+                await asyncio.sleep(0)
         except BaseException as error:
             await self.__aexit__(type(error), error, error.__traceback__)
             raise
@@ -195,7 +199,7 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         if self._timer is not None:
             self._timer.cancel()
         if self._cancelled and self._body.uncancel() == self._cancelled_before:
-            # This object has cancelled the block, and nothing else has.
+            # Only this object has cancelled the block, so the cancellation ends here.
             error = None if isinstance(error, asyncio.CancelledError) else error
         try:
             await self._callers.run_to_end(self._task.exit)
@@ -266,14 +270,19 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         """End what `open` began, and raise its error if it failed. Further calls have no effect."""
         if self._holder is None:
             raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
-        if self._holder.cancelled():  # with its loop, as at the end of `asyncio.run`
+        # It was cancelled with its loop, as at the end of `asyncio.run`.
+        if self._holder.cancelled():
             return
         is_first = not self._closing.is_set()
         self._closing.set()
         try:
             await asyncio.wait([self._holder])
-        finally:  # as the end of a block does, so that its files and ports are free
-            if _OWNER.get() is not self:  # otherwise the end waits for this task
+        # Wait even after a cancellation, as `async with` does, so that files and ports are free
+        # afterwards.
+        finally:
+            # Do not wait in a task that the opening has started: the opening waits for that task,
+            # so this would deadlock.
+            if _OWNER.get() is not self:
                 await outlast(self._holder)
         if is_first:
             self._holder.result()

@@ -43,14 +43,15 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 SPARE_SLEEPERS_MAX = 1024
-"""Sleepers that are kept for later calls. New ones would keep the garbage collector busy."""
+"""How many `Sleeper` objects are kept for reuse. New ones would keep the garbage collector busy."""
 
 
 class _Deadline(local):
     """The deadline of this thread's calls.
 
-    It is no context variable, because on a free-threaded Python a new thread inherits those. A
-    thread that was started inside `fail_after` would keep the deadline for ever.
+    This is thread-local instead of a context variable, because on a free-threaded Python a new
+    thread inherits context variables. A thread that was started inside `fail_after` would then keep
+    the deadline for ever.
     """
 
     at = inf
@@ -111,7 +112,7 @@ class ThreadCallers(Callers[Sleeper]):
         """Raise `RuntimeError` if the current thread must not block."""
         if get_ident() == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
-        require_real_threads()  # a patch after the start can freeze the trio thread
+        require_real_threads()  # monkey patching after the start can freeze the trio thread
 
     def wait(self, start: Start[T], scope: Cancellable | None = None, *, writes: bool = True) -> T:
         """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
@@ -134,7 +135,9 @@ class ThreadCallers(Callers[Sleeper]):
                 self.portal.cancel(scope)
         if result is None:
             raise timed_out(writes=writes)
-        if was_woken:  # otherwise the chain still holds it, and will release its lock
+        # Reuse the sleeper only if it was woken. Otherwise the chain still has it, and will release
+        # its lock later.
+        if was_woken:
             sleeper.result = None
             self._spare.append(sleeper)
         return self._unwrap(result)

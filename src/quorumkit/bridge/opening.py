@@ -23,7 +23,10 @@ class Opening(AbstractContextManager[T]):
     def __init__(self, make: Callable[[Opening[T]], AbstractContextManager[T]]) -> None:
         self._manager = make(self)
         self.awaited_threads: set[int] = set()
-        """The identifiers of the threads for which its end waits, and which so cannot close it."""
+        """The IDs of the threads for which closing waits.
+
+        If one of them closed it, it would deadlock.
+        """
 
     def __enter__(self) -> T:
         value = self._manager.__enter__()

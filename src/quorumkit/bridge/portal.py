@@ -35,7 +35,7 @@ EXIT_SECONDS: Final = 10.0
 """The time that an exiting interpreter waits for context managers that are still open."""
 
 PROBE_SECONDS: Final = 0.05
-"""The time after which an idle thread of trio that has not begun its job counts as lost."""
+"""If a cached worker thread of trio has not begun a job after this time, it counts as lost."""
 
 _FIRST_PROCESS: Final = getpid()
 
@@ -136,13 +136,13 @@ class Portal:
         self._ending = True
 
     def refuse(self, error: Ended, reply: Reply[Any]) -> None:
-        """Let a call fail, as soon as the reason for the end is known."""
+        """Fail a call, but only once `close` has said why the portal ended."""
         self._refused.append((error, reply))
         if self._ended:
             self.close(self._problem)
 
     def close(self, problem: Exception | None) -> None:
-        """Give the reason for the end, if it was an error, to all calls that fail."""
+        """Fail the refused calls. If an error has ended the portal, they name it as the cause."""
         self._ended, self._problem = True, self._problem or problem
         while self._refused:
             try:
@@ -185,7 +185,7 @@ async def with_portal(
 ) -> AsyncIterator[tuple[Portal, T]]:
     """Enter a context manager together with a portal for calls to its value.
 
-    The portal ends first.
+    On exit, the portal ends first, so no call reaches the value while it is being closed.
     """
     portal, problem = Portal(), None
     try:
@@ -224,7 +224,9 @@ class TrioThread:
         try:
             yield started
         finally:
-            if process == getpid():  # another thread may have held the lock at the fork
+            # A forked process must not take the lock, because another thread may have held it at
+            # the fork.
+            if process == getpid():
                 self._release(started)
 
     def _release(self, started: Future[Portal]) -> None:
@@ -275,9 +277,10 @@ def _has_ended(started: Future[Portal]) -> bool:
 
 
 def _discard_lost_threads() -> None:
-    """Use up the idle threads that trio remembers of a parent that has forked without hooks.
+    """Empty trio's cache of idle worker threads, after a fork that ran no fork handlers.
 
-    A job that is given to one of them never runs. Trio starts a new thread when none is left.
+    These threads exist only in the parent, so a job that is given to one of them never runs. Each
+    test job here uses up one of them. When none is left, trio starts a new thread.
     """
     while True:
         ran = Event()

@@ -20,7 +20,7 @@ from outcome import Error, Maybe, Value
 T = TypeVar("T")
 
 CLEANUP_SECONDS_MAX: Final = 5.0
-"""The time that trio waits for a task of asyncio which it has cancelled."""
+"""How long trio waits for the cleanup of an asyncio task that it has cancelled."""
 
 Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
 """Takes a function of the user, and returns an async function with which trio calls it."""
@@ -88,7 +88,8 @@ def is_async(function: Callable[..., Any]) -> bool:
 def in_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
     """See `Adapt`. A thread cannot be cancelled, so trio stops waiting for it instead.
 
-    A program without an event loop has no place for an async function, so trio runs that itself.
+    A program of threads has no event loop that could run an async function, so such a function runs
+    on trio.
     """
     if is_async(function):
         return function

@@ -1,7 +1,8 @@
 """Wakes threads that have their results, one after the other.
 
-Only one thread can have the interpreter's lock. If several were woken together, each would fall
-asleep again to wait for it, and so would the trio thread. So each thread wakes the next one.
+Only one thread can hold the interpreter's lock (the GIL). If several threads were woken together,
+all but one would at once sleep again to wait for the GIL, and so would the trio thread. So each
+thread that wakes up wakes the next one.
 """
 
 from __future__ import annotations
@@ -26,15 +27,21 @@ class Sleeper:
         self.reply: Reply[Any] = partial(on_result, self)
         self.result: Maybe[Any] | None = None
         self.is_awake = False
-        """True if the chain must not rely on it: it has given up, or it is the main thread, where a
-        signal handler may interrupt the wait, and make a call of its own."""
+        """True if the chain must not rely on this thread to wake the next one.
+
+        Either it has given up, or it is the main thread, where a signal handler may interrupt the
+        wait and make a call of its own.
+        """
         self.asleep = Lock()
         """Held until there is a result."""
         self.asleep.acquire()
 
 
 class WakeChain:
-    """Threads that have their results and still sleep. The last one flushes the calls of all."""
+    """The threads that have results but still sleep.
+
+    The last one to wake flushes the portal, so the next calls of all of them form one batch.
+    """
 
     def __init__(self, portal: Portal) -> None:
         self._portal = portal

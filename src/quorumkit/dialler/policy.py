@@ -7,7 +7,7 @@ tries each address once, and ends with the first attempt that succeeds.
 
 A lookup does not count against the time for an attempt, and goes on when its race has ended. The
 last good answer is kept. So a slow name server delays only the first connection to a server, and
-one that is away delays none after that.
+later connections work even while the name server is down.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ class Dialler:
             self._servers.append(_Server((host, port), is_named, [] if is_named else [host]))
 
     def avoid(self, server: Address) -> None:
-        """Try this server last, and the address at which it answered last of all.
+        """Try this server last, and among its addresses try last the one that last answered.
 
         Call it for a server that has fallen silent, or cannot serve. After a connection that was
         merely closed, the same server is the best guess, for example behind a load balancer.
