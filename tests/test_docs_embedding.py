@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from quorum.bench.cluster import free_ports
+
 pytestmark = pytest.mark.long
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
@@ -29,9 +31,9 @@ EXAMPLES = [
 
 @pytest.mark.parametrize(("code", "printed"), EXAMPLES)
 def test_an_example_prints_what_the_page_says(code, printed, tmp_path):
-    """It runs as a separate file, with warnings treated as errors."""
+    """It runs as a separate file, on a free port, with warnings treated as errors."""
     path = tmp_path / "example.py"
-    path.write_text(code)
+    path.write_text(code.replace(":7001", f":{free_ports(1)[0]}"))
     line, env = [sys.executable, "-W", "error", str(path)], os.environ | {"TMPDIR": str(tmp_path)}
     done = subprocess.run(line, env=env, capture_output=True, text=True, timeout=60, check=False)
 

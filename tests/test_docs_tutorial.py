@@ -42,3 +42,16 @@ def test_a_seat_has_one_owner_also_after_a_kill(tmp_path):
     others = [line for line in lines if f"={owner.decode()} " not in line]
     assert 2 == len(others)
     assert {owner} == owners(tmp_path, export, others)
+
+
+@pytest.mark.long
+def test_one_server_remembers_the_sale(tmp_path):
+    """The first run prints what the page shows, and the second one cannot buy the seat again."""
+    for name in ("hall.py", "first.py"):
+        (tmp_path / name).write_text(blocks(PAGE, "file")[name])
+    line = [sys.executable, "-W", "error", "first.py"]
+
+    first, second = (subprocess.check_output(line, cwd=tmp_path, text=True) for _ in range(2))
+
+    assert f"```text\n{first}```" in PAGE
+    assert "sold: False\nowner: eva\n" == second
