@@ -59,7 +59,10 @@ def _submit(server: quorum.Server, command: bytes, reply: Reply[Any]) -> None:
 
 
 def _wait_claim(callers: ThreadCallers, claim: Claim[T]) -> T:
-    """Return the result of a claim. Undo it if the caller gives up, also while it is on the way."""
+    """Return the result of a claim. Undo it if the caller gives up.
+
+    That includes a timeout while the result is crossing from the trio thread.
+    """
     try:
         return callers.run(claim.wait)
     except BaseException:

@@ -12,8 +12,9 @@ import trio
 class Leased:
     """A deadline on trio's clock that any thread can read, even while the trio thread is busy.
 
-    It is created in the trio thread. Once it has been seen to be over, it stays over. It is over
-    in a forked process, which would not learn of its end.
+    It is created in the trio thread. Once any thread has seen that the lease is over, it stays
+    over, even if a renewal arrives. In a forked process it counts as over, because that process
+    would not learn of its end.
     """
 
     def __init__(self, deadline: float) -> None:

@@ -168,7 +168,10 @@ def sync_directory(directory: Path) -> None:
 
 
 def _sync_drive(descriptor: int, full_sync: int) -> None:
-    """Use `fsync` only on a file system without a full sync; any other error may mean a loss."""
+    """Sync with `F_FULLFSYNC`, or with `fsync` if the file system does not support that.
+
+    Any other error is raised, because data may have been lost.
+    """
     try:
         fcntl.fcntl(descriptor, full_sync)
     except OSError as error:
@@ -211,7 +214,8 @@ def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket
     opened = socket.socket(family, kind)
     if family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    if not IS_WINDOWS and kind == socket.SOCK_STREAM:  # there two processes could share the port
+    # On Windows, this option would let two processes share the port.
+    if not IS_WINDOWS and kind == socket.SOCK_STREAM:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     send_buffer = (socket.SOL_SOCKET, socket.SO_SNDBUF)
     if kind == socket.SOCK_DGRAM and opened.getsockopt(*send_buffer) < DATAGRAM_BYTES_MAX:
@@ -249,7 +253,7 @@ _not_for_children: WeakSet[trio.socket.SocketType] = WeakSet()
 
 
 def close_in_children(stream: trio.abc.Stream) -> None:
-    """Let a connection end with this process, although a child of `os.fork` outlives it."""
+    """Close this connection in forked children, so that it ends when this process does."""
     if isinstance(stream, trio.SocketStream):
         _not_for_children.add(stream.socket)
 
@@ -298,8 +302,8 @@ def wait_for_sockets(
 class PerProcess(Generic[T]):
     """A value that each process makes for itself, at its first use.
 
-    It depends on no `os.register_at_fork`, because a program that forks in C, like uWSGI, does not
-    call those hooks.
+    It does not rely on `os.register_at_fork`, because a program that forks in C, like uWSGI, does
+    not call those hooks.
     """
 
     def __init__(self, make: Callable[[], T]) -> None:
@@ -317,8 +321,9 @@ class PerProcess(Generic[T]):
 def is_uwsgi_master() -> bool:
     """Return whether this is the process from which uWSGI forks its workers.
 
-    It forks without the interpreter's lock. If a thread holds that lock then, the worker waits for
-    it for ever, before any Python code runs. So no thread should work here in the background.
+    uWSGI forks without taking the GIL. If another thread holds the GIL at that moment, the worker
+    waits for it for ever, before any Python code runs. So no background thread should run in this
+    process.
     """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
     return worker_id is not None and worker_id() == 0
