@@ -20,10 +20,11 @@ import quorum
 from quorum.batteries import Counter
 from quorum.core import InstallSnapshot, Message, Received, Send
 from quorum.net import Receiver, wire
-from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorum.storage import StoredSnapshot
 
 MESSAGES, SNAPSHOT, CLIENT = b"M", b"S", b"C"  # the first byte of a stream says what it is for
 QUEUE_MAX = 256  # messages that wait for one peer
+CHUNK_BYTES = 1 << 20  # a snapshot is sent in pieces of this size
 BROKEN = (OSError, trio.BrokenResourceError, quorum.QuorumError)
 
 

@@ -23,7 +23,7 @@ FOR_TRIO_ONLY = {
     "rumor.Subscription": {"close", "put_nowait"},
     # The client calls these, to drive the objects that users get.
     "catalog.Held": {"has_lapsed", "lose"},
-    "catalog.KeptRow": {"end"},
+    "catalog.KeptRow": {"end", "wait_until_over"},
     "catalog.LiveSession": {"create", "end", "give_back", "has_lapsed", "keep", "lose"}
     | {"reserve", "wait_news"},
     "catalog.Subscription": {"run", "without_task"},
@@ -43,6 +43,7 @@ def methods_of(kind):
 @pytest.mark.parametrize("flavour", ["aio", "blocking"])
 @pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
 def test_each_facade_has_the_public_methods_of_trio(package, flavour):
+    """Only the methods that `FOR_TRIO_ONLY` names, each with its reason, may be missing."""
     facades, originals = import_module(f"{package}.{flavour}"), import_module(package)
     classes = [name for name in facades.__all__ if isinstance(getattr(facades, name), type)]
     assert classes
@@ -52,6 +53,7 @@ def test_each_facade_has_the_public_methods_of_trio(package, flavour):
 
 
 def test_the_loop_runs_while_the_trio_thread_starts(monkeypatch):
+    """Opening an agent does not block the user's loop, however late the thread starts."""
     loop_has_run, run = threading.Event(), portal.trio.run
 
     def start_late(main):
@@ -69,6 +71,7 @@ def test_the_loop_runs_while_the_trio_thread_starts(monkeypatch):
 
 
 def test_a_seed_function_runs_in_the_loop_and_the_context_of_its_user():
+    """It may use the user's asyncio libraries and context variables."""
     variable, seen = contextvars.ContextVar("variable"), []
 
     async def main():
@@ -90,6 +93,8 @@ def test_a_seed_function_runs_in_the_loop_and_the_context_of_its_user():
 
 
 def test_a_seed_function_of_a_program_without_a_loop_may_block():
+    """It runs in a thread of its own, so it may even call a blocking agent."""
+
     def find():
         return [ada.members["ada"].address]  # in the trio thread this would raise an error
 
@@ -114,6 +119,8 @@ def open_server(flavour, work):
 
 
 def test_work_on_the_leader_runs_in_the_loop_of_its_user_and_is_cancelled_there():
+    """Its `finally` block has run when the node's block ends."""
+
     async def main():
         results = asyncio.Queue()
 
@@ -133,6 +140,7 @@ def test_work_on_the_leader_runs_in_the_loop_of_its_user_and_is_cancelled_there(
 
 
 def test_a_thread_cannot_go_on_with_the_work_of_a_leader_that_has_ended():
+    """A thread cannot be cancelled, so its next call fails instead."""
     leaders, has_begun, may_end = [], threading.Event(), threading.Event()
 
     def work(leader):
@@ -150,6 +158,8 @@ def test_a_thread_cannot_go_on_with_the_work_of_a_leader_that_has_ended():
 
 
 def test_a_node_under_asyncio_can_be_operated():
+    """It has readiness, statistics, a handover and a leave, as under trio."""
+
     async def main():
         async with catalog.aio.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as node:
             deadline = time.monotonic() + 30

@@ -9,9 +9,9 @@ import os
 import sys
 
 import trio
-from quorum.sqlite import Database
 
 from quorum import command, serve
+from quorum.sqlite import Database
 
 
 class Model(Database):

@@ -52,6 +52,7 @@ async def listed(cluster):
 async def test_a_row_lives_as_long_as_its_block_and_its_holder_can_change_it(
     autojump_clock, cluster
 ):
+    """The row outlasts its TTL many times, and is removed when the block ends."""
     async with cluster.nodes["c1"].keep(WORKERS, LLAMA) as kept:
         await trio.sleep(3 * TTL)
         assert await listed(cluster) == (LLAMA,)
@@ -64,6 +65,7 @@ async def test_a_row_lives_as_long_as_its_block_and_its_holder_can_change_it(
 
 
 async def test_the_rules_of_the_feature_apply(autojump_clock, cluster):
+    """A trigger can refuse both the first row and a change, and a table must allow `keep`."""
     node = cluster.nodes["c1"]
     with pytest.raises(Refused, match="toaster"):
         async with node.keep(WORKERS, Worker("w1", "toaster")):
@@ -77,6 +79,7 @@ async def test_the_rules_of_the_feature_apply(autojump_clock, cluster):
 
 
 async def test_a_restarted_worker_replaces_the_row_of_its_predecessor(autojump_clock):
+    """The new process does not renew the row that the old one has left behind."""
     workers = [LLAMA, QWEN]
 
     async def work(node):
@@ -92,6 +95,7 @@ async def test_a_restarted_worker_replaces_the_row_of_its_predecessor(autojump_c
 
 
 async def test_others_do_not_keep_the_row_of_a_dead_holder_alive(autojump_clock, cluster):
+    """Neither their writes nor their renewals extend its life."""
     scheduler = cluster.nodes["s1"]
     await scheduler.do(Transaction([Offer(LLAMA), HoldRow("workers", "w1", "dead", 1)]))
     for _ in range(TTL - 1):
@@ -106,6 +110,7 @@ async def test_others_do_not_keep_the_row_of_a_dead_holder_alive(autojump_clock,
 async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
     autojump_clock, cluster, nursery
 ):
+    """A row never has two holders, and the one that waits for it writes nothing meanwhile."""
     events = []
 
     async def succeed():
@@ -131,6 +136,7 @@ async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
 async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor(
     autojump_clock, cluster
 ):
+    """The end of its block does not remove the row that another holder has written."""
     with pytest.raises(RowLost, match="removed"):  # noqa: PT012
         async with cluster.nodes["c1"].keep(WORKERS, LLAMA):
             await cluster.nodes["s1"].do(Remove("w1"))
@@ -143,6 +149,7 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
 
 
 async def test_a_delayed_attempt_does_not_undo_a_later_one(autojump_clock, cluster):
+    """The attempts of a holder are numbered, and an older one is refused."""
     node = cluster.nodes["s1"]
     await node.do(Transaction([Offer(QWEN), HoldRow("workers", "w1", "client", 2)]))
     with pytest.raises(Refused):
@@ -151,6 +158,7 @@ async def test_a_delayed_attempt_does_not_undo_a_later_one(autojump_clock, clust
 
 @pytest.mark.long
 async def test_a_row_outlasts_an_election_and_stays_listed_through_a_long_outage(autojump_clock):
+    """A subscriber never sees the row of a living holder removed."""
     async with open_cluster(GPUS) as cluster, trio.open_nursery() as nursery:
         node = cluster.nodes["c1"]
         async with node.keep(WORKERS, LLAMA):
@@ -171,6 +179,7 @@ async def test_a_row_outlasts_an_election_and_stays_listed_through_a_long_outage
 
 
 async def test_one_request_renews_all_rows_of_a_client(autojump_clock, cluster, monkeypatch):
+    """The leader confirms itself once for each round of renewals, not for each of 20 rows."""
     confirmations, confirm = [], Expiry._confirm
 
     async def counting(expiry):
@@ -189,11 +198,13 @@ async def test_one_request_renews_all_rows_of_a_client(autojump_clock, cluster, 
 
 
 def test_a_registry_without_kept_rows_has_the_commands_and_tables_of_release_0_3():
+    """So it can run beside servers of 0.3, and go back to them."""
     schema = FeatureSet([Feature("old", [Table("old", Worker, "name", ttl=1)])])
     assert not [name for name in (*schema.tables, *schema.commands) if "hold" in name]
 
 
 def test_asyncio_and_threads_keep_rows():
+    """Both can change a row, and the loss of a row cancels a block under asyncio."""
     config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
 
     async def lose_a_row(address):

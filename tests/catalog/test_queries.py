@@ -67,6 +67,7 @@ async def cluster():
 
 
 async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clock, cluster):
+    """A query may have its own `datacenter`, `after` and `wait`; options are arguments."""
     node = cluster.nodes["c1"]
     assert await node.read(Page("us")) == ["c"]
     assert await node.read(Page(after="a", wait=9), consistency=Consistency.STALE) == ["b"]
@@ -75,11 +76,13 @@ async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clo
 
 
 def test_a_query_travels_with_its_options_beside_its_fields_as_in_release_0_3():
+    """Old servers and clients find both in one map."""
     plain = unstructure_request(request_for(Applied(), after=7))
     assert (plain["site"], plain["after"], plain["datacenter"]) == ("shop", 7, "")
 
 
 def test_a_server_runs_the_validators_of_a_query():
+    """A client that skips them cannot get an invalid query run."""
     request = evolve_unchecked(request_for(Page()), field_wait=-1)
     with pytest.raises(Exception, match="must be >= 0"):
         loads(dumps(request), type(request), validate=True)
@@ -88,6 +91,7 @@ def test_a_server_runs_the_validators_of_a_query():
 async def test_watchers_share_one_run_for_each_change_of_their_rows(
     autojump_clock, cluster, nursery
 ):
+    """Four watchers cause one run, and a write to another table causes none."""
     seen = {}
 
     async def watch(name):
@@ -109,6 +113,7 @@ async def test_watchers_share_one_run_for_each_change_of_their_rows(
 
 
 async def test_a_read_sees_each_earlier_write_even_if_it_reads_no_row(autojump_clock, cluster):
+    """A shared result is not reused for a query that looks at the log's position."""
     node = cluster.nodes["c1"]
     before = await node.read(Applied())
     await node.do(Add(Worker("d")))
@@ -116,12 +121,14 @@ async def test_a_read_sees_each_earlier_write_even_if_it_reads_no_row(autojump_c
 
 
 async def test_a_reader_may_change_its_result(autojump_clock, cluster):
+    """The next reader of the shared run does not see that change."""
     (await cluster.nodes["s1"].read(Page())).clear()
     assert await cluster.nodes["s1"].read(Page()) == ["a", "b"]
     assert len(RUNS) == 1
 
 
 async def test_a_result_is_released_after_a_while(autojump_clock, cluster):
+    """After `KEEP_SECONDS` without a reader, the query runs again."""
     await cluster.nodes["s1"].read(Page())
     await trio.sleep(KEEP_SECONDS + 2)
     await cluster.nodes["s1"].read(Page())
@@ -139,6 +146,7 @@ class Reader(Caller):
 async def test_readers_share_a_run_and_its_encoding_only_if_they_may_see_the_same(
     autojump_clock, cluster
 ):
+    """A reader with fewer permissions gets a result of its own."""
     replica, request = cluster.nodes["s1"].server.replica, request_for(Page())
     replies = [
         await replica.read(evolve_unchecked(request, caller=Reader(*names)))

@@ -30,6 +30,7 @@ from quorum.core.events import SearchEnded as SearchEnded
 from quorum.core.events import SnapshotArrived as SnapshotArrived
 from quorum.core.events import SnapshotRequested as SnapshotRequested
 from quorum.core.events import SnapshotSent as SnapshotSent
+from quorum.core.events import StateDiscarded as StateDiscarded
 from quorum.core.events import Tag as Tag
 from quorum.core.events import Ticket as Ticket
 from quorum.core.events import TransferRequested as TransferRequested

@@ -18,11 +18,12 @@ from typing import Any, Final
 
 import cbor2
 
-from quorum.errors import CommandFailed, QuorumError
+from quorum.errors import CommandFailed
 from quorum.machine.local_errors import describe, raise_if_local
 from quorum.machine.state_machine import Failed
 from quorum.objects.object_graph import difference, field_names, has_more_values, is_deeper
 from quorum.objects.tuples import TUPLE_ENCODERS, loads_with_tuples
+from quorumkit.errors import ErrorWithOutcome
 
 VALUES_MAX: Final = 256
 """The size limit of one argument or attribute of an exception, in values; 1 KiB of text is one.
@@ -32,7 +33,7 @@ A larger one is not sent to the caller.
 
 _DEPTH_MAX: Final = 8
 
-_MISLEADING: Final = (QuorumError, StopIteration, StopAsyncIteration, BaseExceptionGroup)
+_MISLEADING: Final = (ErrorWithOutcome, StopIteration, StopAsyncIteration, BaseExceptionGroup)
 """Classes that are not raised as themselves, because the caller would misunderstand them."""
 
 

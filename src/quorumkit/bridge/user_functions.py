@@ -22,6 +22,9 @@ T = TypeVar("T")
 CLEANUP_SECONDS_MAX: Final = 5.0
 """How long trio waits for the cleanup of an asyncio task that it has cancelled."""
 
+TRANSPORT_ARGUMENTS: Final = ("open_port",)
+"""These functions return streams of trio, so they are written for trio, and stay in its thread."""
+
 Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
 """Takes a function of the user, and returns an async function with which trio calls it."""
 
@@ -119,5 +122,8 @@ def call_adapted(
     adapt: Adapt,
 ) -> T:
     """Call a function after `convert`, such as `adapted`, has replaced each of its arguments."""
-    keywords = {name: convert(one, adapt) for name, one in kwargs.items()}
+    keywords = {
+        name: one if name in TRANSPORT_ARGUMENTS else convert(one, adapt)
+        for name, one in kwargs.items()
+    }
     return function(*(convert(one, adapt) for one in args), **keywords)

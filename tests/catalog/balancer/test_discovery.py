@@ -346,6 +346,7 @@ def test_a_request_waits_for_a_reload_as_long_as_its_caller_would(monkeypatch, a
 
 
 def test_a_service_that_is_no_longer_used_makes_room_until_it_is_used_again(agent, monkeypatch):
+    """At the limit the least recently used service is no longer followed; its balancer stays."""
     monkeypatch.setattr("catalog.balancer.discovery.SERVICES_MAX", 2)
     followed = set()
 
@@ -366,6 +367,8 @@ def test_a_service_that_is_no_longer_used_makes_room_until_it_is_used_again(agen
 
 
 def test_follow_runs_in_the_asyncio_loop_of_its_user_or_in_a_thread(agent):
+    """An async function gets a client for asyncio, and a plain one a blocking client."""
+
     async def in_loop(client, balancer):
         await asyncio.sleep(0)
         balancer.update([Endpoint((await client.info())["name"], "10.0.0.1", 80)])

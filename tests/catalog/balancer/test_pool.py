@@ -431,6 +431,7 @@ def test_the_queue_of_a_slow_instance_stays_short_whatever_the_weights_are(weigh
 
 
 def test_an_idle_canary_of_a_busy_service_gets_no_more_than_its_share():
+    """An instance with a twentieth of the weight gets at most a twentieth of the requests."""
     pool = weighted([19, 1])
     under_way = []
     for _ in range(2000):

@@ -36,7 +36,7 @@ async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
     founder = SimpleNamespace(address=("a", 1), alive=alive, metadata=metadata)
     gossip: Any = SimpleNamespace(name="b", rejoin=rejoin)
     agents: Any = SimpleNamespace(
-        known={"a": founder}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
+        present={"a": founder}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
     )
     agents.servers = {"a": founder.address} if alive else {}
     server: Any = SimpleNamespace(statistics=lambda: SimpleNamespace(silent=silent))

@@ -55,7 +55,7 @@ def test_one_server_needs_only_a_directory_and_an_address(start, tmp_path, capsy
         first = start("a", "--listen", address)
         assert counter.do(Counter.add, 1) == 1
         assert main([*SERVE, "--data-dir", str(tmp_path / "a"), "--listen", other]) == 1
-        assert "use `quorum.connect` in the workers" in capsys.readouterr().err
+        assert "call `serve_and_connect` in place of `serve`" in capsys.readouterr().err
         first.send_signal(signal.SIGTERM)
         assert first.wait() == 0
 

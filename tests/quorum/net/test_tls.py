@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import re
 import ssl
 from pathlib import Path
 from random import Random
@@ -167,14 +168,14 @@ async def test_a_caller_of_a_foreign_authority_is_refused(nursery, issuer, caplo
     stranger = issuer.issue("ann", authority=issuer.foreign)
     text = await refusal(nursery, stranger, issuer.issue("bob"), caplog)
     assert "its certificate is not accepted" in text
-    assert "ann cannot reach bob: the connection was closed" in text
+    assert re.search(r"ann cannot reach bob: \S+ the connection was closed", text)
 
 
 async def test_a_server_of_a_foreign_authority_is_refused(nursery, issuer, caplog):
     """The dialler checks as well."""
     impostor = issuer.issue("bob", authority=issuer.foreign)
     text = await refusal(nursery, issuer.issue("ann"), impostor, caplog)
-    assert "cannot reach bob: no TLS with the other end: its certificate is not accepted" in text
+    assert re.search(r"cannot reach bob: \S+ no TLS .*: its certificate is not accepted", text)
 
 
 async def test_a_callers_wrong_name_is_refused(nursery, issuer, caplog):
@@ -193,7 +194,7 @@ async def test_a_wildcard_matches_no_server_name(nursery, issuer, caplog):
 async def test_a_servers_wrong_name_is_refused(nursery, issuer, caplog):
     """The dialler refuses before it sends any data."""
     text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog)
-    assert "cannot reach bob: the certificate there is for cem, not for bob" in text
+    assert re.search(r"cannot reach bob: \S+ the certificate there is for cem, not for bob", text)
 
 
 @pytest.mark.parametrize("expired", ["ann", "bob"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 from quorum.calls import batches
 from quorum.core.messages import ClusterId
@@ -15,7 +15,6 @@ from quorum.remote.core.cluster import View
 
 if TYPE_CHECKING:
     from quorum.objects.commands import CommandMethod
-    from quorum.remote.core.connection import ClientConnection
     from quorum.remote.core.session import SessionWindow
     from quorumkit.addresses import Address
 
@@ -80,10 +79,20 @@ class RemoteCall(Generic[R]):
         raise as_own_type(self.error) if isinstance(self.error, CommandFailed) else self.error
 
 
+class RequestCarrier(Protocol):
+    """The part of a `ClientConnection` that is needed to withdraw a request from it."""
+
+    requests: dict[int, ClientRequest]
+
+    def send(self, *fields: object) -> int:
+        """Queue a message, and return its number."""
+        ...
+
+
 class ClientRequest:
     """One message to a server, with all its attempts."""
 
-    connection: ClientConnection | None = None
+    connection: RequestCarrier | None = None
     """Where the present attempt waits for its reply; None between two attempts."""
     number = 0
     """The number of the present attempt in its connection."""

@@ -10,6 +10,7 @@ PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS
 
 
 async def test_tokens_that_are_set_together_are_all_saved(tmp_path):
+    """The file has one writer at a time, so no token overwrites another."""
     config = AccessConfig(enabled=True)
     tokens = AgentTokens(config, tmp_path, server=False)
     for secret in "abcde":
