@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import cbor2
 
-from quorum.errors import CommandFailed
+from quorum.errors import CommandFailed, QuorumError
 from quorum.machine.local_errors import describe, raise_if_local
 from quorum.machine.state_machine import Failed
 from quorum.objects.object_graph import difference, field_names, has_more_values, is_deeper
@@ -33,7 +33,13 @@ A larger one is not sent to the caller.
 
 _DEPTH_MAX: Final = 8
 
-_MISLEADING: Final = (ErrorWithOutcome, StopIteration, StopAsyncIteration, BaseExceptionGroup)
+_MISLEADING: Final = (
+    QuorumError,
+    ErrorWithOutcome,
+    StopIteration,
+    StopAsyncIteration,
+    BaseExceptionGroup,
+)
 """Classes that are not raised as themselves, because the caller would misunderstand them."""
 
 

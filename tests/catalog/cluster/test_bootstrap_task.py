@@ -38,6 +38,7 @@ async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
     agents: Any = SimpleNamespace(
         present={"a": founder}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
     )
+    agents.known = agents.present
     agents.servers = {"a": founder.address} if alive else {}
     server: Any = SimpleNamespace(statistics=lambda: SimpleNamespace(silent=silent))
     with trio.move_on_after(1.5 * CALL_SECONDS):
