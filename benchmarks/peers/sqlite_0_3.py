@@ -4,6 +4,7 @@ The server that becomes the leader writes rows, and prints how many it has writt
 """
 
 # mypy: ignore-errors
+# isort: skip_file
 
 import os
 import sys
