@@ -148,6 +148,14 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
     assert await listed(cluster) == (QWEN,)
 
 
+async def test_a_holder_that_is_paused_before_its_first_renewal_learns_why(autojump_clock, cluster):
+    with pytest.raises(RowLost):  # noqa: PT012
+        async with cluster.nodes["c1"].keep(WORKERS, LLAMA) as kept:
+            autojump_clock.jump(TTL)
+            reason = kept.lost
+    assert reason.endswith("this process was paused or busy")
+
+
 async def test_a_delayed_attempt_does_not_undo_a_later_one(autojump_clock, cluster):
     """The attempts of a holder are numbered, and an older one is refused."""
     node = cluster.nodes["s1"]

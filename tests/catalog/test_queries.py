@@ -1,5 +1,7 @@
 """The fields of a query are its author's, and equal queries share one run on the server."""
 
+import dataclasses
+
 import pytest
 import trio
 from attrs import field, frozen
@@ -54,7 +56,18 @@ class Applied(Query[int]):
         return db.applied
 
 
-POOL = Feature("pool", [WORKERS, OTHERS], [Add], [Page, Applied])
+@dataclasses.dataclass(frozen=True)
+class Count(Query[int]):
+    datacenter: str
+    without: tuple[str, ...] = dataclasses.field(default_factory=tuple)
+    at_most: int = 9
+
+    def run(self, db):
+        rows = [one for one in db[WORKERS].all() if one.place == self.datacenter]
+        return min(self.at_most, sum(one.name not in self.without for one in rows))
+
+
+POOL = Feature("pool", [WORKERS, OTHERS], [Add], [Page, Applied, Count])
 
 
 @pytest.fixture
@@ -73,6 +86,15 @@ async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clo
     assert await node.read(Page(after="a", wait=9), consistency=Consistency.STALE) == ["b"]
     with pytest.raises(NoPath):
         await node.read(Page(), datacenter="us")
+
+
+async def test_a_query_may_be_a_dataclass(autojump_clock, cluster):
+    node = cluster.nodes["c1"]
+    counts = node.watch(Count("eu", without=("a",)))
+    assert await anext(counts) == 1
+    await node.do(Add(Worker("d")))
+    assert await anext(counts) == 2
+    assert await node.read(Count("eu", at_most=1)) == 1
 
 
 def test_a_query_travels_with_its_options_beside_its_fields_as_in_release_0_3():

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
-from typing import Any
+from typing import Any, Final
+
+import trio
 
 import catalog
 from catalog.balancer.balancer import Balancer
@@ -13,7 +15,10 @@ from catalog.features.kv.held import ended
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers
 from quorumkit.bridge.portal import Portal, with_portal
-from quorumkit.bridge.user_functions import UserLoop, in_thread, is_async
+from quorumkit.bridge.user_functions import TaskCancelled, UserLoop, in_thread, is_async
+
+LOOP_END_SECONDS: Final = 1.0
+"""The pause after asyncio has cancelled the function. The program usually ends meanwhile."""
 
 
 class UserFollow:
@@ -34,12 +39,18 @@ class UserFollow:
     async def __call__(self, client: catalog.Catalog, balancer: Balancer) -> None:
         """Run the function until it ends or is cancelled; the background thread calls this."""
         async with with_portal(nullcontext()) as (portal, _):
-            if not is_async(self._function):
-                await in_thread(self._in_thread)(portal, client, balancer)
-            elif self._loop is None or (self._running and self._running.is_closed()):
-                await self._function(client, balancer)
-            else:
-                await self._loop.adapt(self._in_loop)(portal, client, balancer)
+            while True:
+                with suppress(TaskCancelled):  # the end of the user's loop is no error to report
+                    await self._adapted()(portal, client, balancer)
+                    return
+                await trio.sleep(LOOP_END_SECONDS)
+
+    def _adapted(self) -> Callable[[Portal, catalog.Catalog, Balancer], Awaitable[Any]]:
+        if not is_async(self._function):
+            return in_thread(self._in_thread)
+        if self._loop is None or (self._running and self._running.is_closed()):
+            return lambda _portal, client, balancer: self._function(client, balancer)
+        return self._loop.adapt(self._in_loop)
 
     def _in_loop(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
         return self._function(catalog.aio.Catalog(AsyncioCallers(portal, ended), client), balancer)

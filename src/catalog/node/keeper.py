@@ -47,6 +47,8 @@ RELEASE_SECONDS: Final = 2.0
 """The time that the end of a block waits for the removal of its row. Otherwise the row expires."""
 ROWS_PER_REQUEST_MAX: Final = 2000
 """A client with more rows renews them in several requests, because the size of one is limited."""
+PAUSED: Final = "this process was paused or busy"
+"""The reason for a late renewal if no request has failed."""
 
 
 class KeptRow(Leased, Generic[Row]):
@@ -129,7 +131,7 @@ class Keeper:
     def __init__(self, ask: Ask, nursery: trio.Nursery, random: Random) -> None:
         self.ask = ask
         self.client = uuid4().hex
-        self.problem = ""
+        self.problem = PAUSED
         """Why the latest renewal has not succeeded."""
         self._nursery = nursery
         self._random = random
@@ -230,11 +232,11 @@ class Keeper:
             with trio.move_on_after(RENEW_SHARE * ttl):
                 for start in range(0, len(rows), ROWS_PER_REQUEST_MAX):
                     await self._renew_together(rows[start : start + ROWS_PER_REQUEST_MAX], sent)
-                self.problem = "this process was paused or busy"
+                self.problem = PAUSED
                 return sent + RENEW_SHARE * ttl
         except CatalogError as error:
             self.problem = str(error)
-        log.info("%d rows were not renewed: %s", len(rows), self.problem)
+        log.info("the renewal of kept rows is repeated, because it has failed: %s", self.problem)
         return trio.current_time() + RETRY_SHARE * ttl
 
     async def _renew_together(self, rows: list[KeptRow[Any]], sent: float) -> None:

@@ -7,6 +7,7 @@ from the other. Each result has the same form (`Reply`): the value, an index, an
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Mapping
 from types import new_class
 from typing import Any, ClassVar, Final, Generic, Self, TypeVar, get_args, get_origin
@@ -61,7 +62,7 @@ class Reply(Generic[T_co]):
 
 
 class Query(Generic[T_co]):
-    """The base class of queries: frozen attrs classes with a `run` method.
+    """The base class of queries: frozen dataclasses or attrs classes with a `run` method.
 
     `T_co` is the type of the result. The store notes which rows `run` reads, and so knows when the
     result changes. The fields may have any names; options are arguments of `Registry.read`.
@@ -155,7 +156,7 @@ class UserQueryRequest(QueryRequest[T_co]):
     """The name in the request for each field of the query."""
 
     def __attrs_post_init__(self) -> None:
-        if self.NAMES:
+        if self.NAMES and attrs.has(self.QUERY):
             attrs.validate(self.as_query())  # type: ignore[arg-type]
 
     def as_query(self) -> Query[T_co]:
@@ -184,20 +185,33 @@ def request_class(kind: Any) -> type[QueryRequest[Any]]:
     """
     if issubclass(kind, QueryRequest):
         return kind  # type: ignore[no-any-return]
-    fields = attrs.fields(kind) if attrs.has(kind) else ()
-    hints = field_hints(kind) if fields else {}
+    defaults = _defaults_of(kind)
+    hints = field_hints(kind) if defaults else {}
     names = {
-        one.name: f"field_{one.name}" if hasattr(UserQueryRequest, one.name) else one.name
-        for one in fields
+        name: f"field_{name}" if hasattr(UserQueryRequest, name) else name for name in defaults
     }
     body = {
-        names[one.name]: field(default=one.default, alias=names[one.name], kw_only=True)
-        for one in fields
+        names[name]: field(default=default, alias=names[name], kw_only=True)
+        for name, default in defaults.items()
     }
     body["__annotations__"] = {names[name]: hints.get(name, Any) for name in names}
     body |= {"__module__": kind.__module__, "QUERY": kind, "NAMES": names}
     base = UserQueryRequest[_value_type_of(kind)]  # type: ignore[misc]
     return frozen(new_class(kind.__name__, (base,), exec_body=lambda space: space.update(body)))
+
+
+def _defaults_of(kind: Any) -> dict[str, Any]:
+    """Return the default of each field of a query, in the form that attrs takes."""
+    if not dataclasses.is_dataclass(kind):
+        return {one.name: one.default for one in attrs.fields(kind)} if attrs.has(kind) else {}
+    defaults: dict[str, Any] = {}
+    for one in dataclasses.fields(kind):
+        defaults[one.name] = attrs.NOTHING
+        if one.default is not dataclasses.MISSING:
+            defaults[one.name] = one.default
+        elif one.default_factory is not dataclasses.MISSING:
+            defaults[one.name] = attrs.Factory(one.default_factory)
+    return defaults
 
 
 def _value_type_of(kind: Any) -> Any:

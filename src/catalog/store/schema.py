@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Sequence
 from typing import Any, Final, Protocol, get_args, get_origin
 
@@ -147,10 +146,10 @@ def _check_query(kind: Any) -> None:
         raise ConfigError(
             f"{kind!r} is not a query: derive it from catalog.Query, and add @attrs.frozen"
         )
-    if dataclasses.is_dataclass(kind) or is_model(kind):
+    if is_model(kind):
         raise ConfigError(
-            f"the query {kind.__name__} needs @attrs.frozen. "
-            f"Its fields and its result may be dataclasses or models"
+            f"the query {kind.__name__} is a pydantic model: make it a frozen dataclass. "
+            f"Its fields and its result may be models"
         )
     _check_synchronous(kind.run)
     _check_types(request_class(kind))

@@ -183,7 +183,7 @@ class ReplicatedStore(Store):
         except ProtocolError as error:
             if not isinstance(error.__cause__, Untranslatable):
                 raise
-            why = f"{error.__cause__} is unknown to this release"
+            why = f"{error.__cause__} is unknown to the leader, which runs another release"
         raise Refused(Applied(self.applied, Refusal.TOO_NEW, f"{why}; {UNTIL_ALL}"))
 
     def _decode(self, payload: bytes, index: int) -> Command[Any]:

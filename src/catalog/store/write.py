@@ -261,14 +261,19 @@ class Write(Request[Applied]):
             done = await handler(evolve_unchecked(self, entry=Write(Batch(rest)).entry))
             if isinstance(done, Opened):
                 return done
-        # If the permitted commands were refused together, their outcome has no parts. Each of them
-        # then gets that outcome.
-        answers, otherwise = iter(done.parts), evolve_unchecked(done, parts=())
-        parts = tuple(
-            next(answers, otherwise)
-            if error is None
-            else Applied(done.index, Refusal.DENIED, str(error))
-            for error in denials
-        )
-        first = next(part for part in parts if not part.ok)
-        return Applied(done.index, first.refusal, first.detail, parts)
+        return with_denials(done, denials)
+
+
+def with_denials(done: Applied, denials: Sequence[PermissionDenied | None]) -> Applied:
+    """Return the outcome of a batch or a transaction; `done` is that of its permitted parts."""
+    # If the permitted commands were refused together, their outcome has no parts. Each of them
+    # then gets that outcome.
+    answers, otherwise = iter(done.parts), evolve_unchecked(done, parts=())
+    parts = tuple(
+        next(answers, otherwise)
+        if error is None
+        else Applied(done.index, Refusal.DENIED, str(error))
+        for error in denials
+    )
+    first = next(part for part in parts if not part.ok)
+    return Applied(done.index, first.refusal, first.detail, parts)

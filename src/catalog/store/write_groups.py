@@ -29,8 +29,14 @@ from catalog.rpc.needs import Need
 from catalog.rpc.outcome import Applied, Refused
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Request, request
 from catalog.rpc.unchecked import evolve_unchecked
-from catalog.store.transactions import Compound, parts_of
-from catalog.store.write import AppliedFormat, Write, is_command_envelope, parts_with_needs
+from catalog.store.transactions import Batch, Compound, parts_of
+from catalog.store.write import (
+    AppliedFormat,
+    Write,
+    is_command_envelope,
+    parts_with_needs,
+    with_denials,
+)
 from quorumkit.errors import reason_of
 
 GROUP_SECONDS_MAX: Final = 0.01
@@ -49,7 +55,7 @@ class Writes(Request[object]):
     """Append several commands of one sender to the log, each as an entry of its own.
 
     The result is a list with one item for each command: the answer that a `Write` would have got,
-    or the error that it would have raised, or `None` if the command must be sent alone.
+    or the error that it would have raised.
 
     Raises:
         ProtocolError: one of the commands is invalid, only reads, or is too new for the cluster.
@@ -92,10 +98,10 @@ class Writes(Request[object]):
         permitted, remaining = [], iter(denials)
         for position, entry in enumerate(self.entries):
             own = list(islice(remaining, len(parts_of(entry.value))))
-            # A batch that is denied in part has rules of its own, in `Write.answer_denied`.
-            answers.append(None if isinstance(entry.value, Compound) else own[0])
             if not any(own):
                 permitted.append(position)
+            is_denied_compound = any(own) and isinstance(entry.value, Compound)
+            answers.append(with_denials(Applied(0), own) if is_denied_compound else own[0])
         rest = evolve_unchecked(
             self,
             entries=tuple(self.entries[position] for position in permitted),
@@ -108,7 +114,7 @@ class Writes(Request[object]):
 
 @define
 class _AnswersFormat(Format):
-    """The result of `Writes`. An item is an index, an encoded outcome, an error, or null."""
+    """The result of `Writes`. An item is an index, an encoded outcome, or an error."""
 
     name = "results"
     entries: Sequence[Encoded]
@@ -122,7 +128,7 @@ class _AnswersFormat(Format):
         return [_read_answer(*pair) for pair in zip(plain, self.entries, strict=True)]
 
 
-def _plain_answer(answer: Applied | Packed | Exception | None, entry: Encoded) -> Any:
+def _plain_answer(answer: Applied | Packed | Exception, entry: Encoded) -> Any:
     match answer:
         case Applied(refusal=None, parts=(), value=None):
             return answer.index
@@ -130,18 +136,16 @@ def _plain_answer(answer: Applied | Packed | Exception | None, entry: Encoded) -
             return dumps(answer, AppliedFormat(entry.value))
         case Packed():
             return answer.data
-        case None:
-            return None
         case _:
             return fault_of(answer)
 
 
-def _read_answer(plain: Any, entry: Encoded) -> Applied | Packed | Exception | None:
+def _read_answer(plain: Any, entry: Encoded) -> Applied | Packed | Exception:
     if isinstance(plain, int):
         return Applied(plain)
     if isinstance(plain, bytes):
         return Packed(plain, AppliedFormat(entry.value))
-    return None if plain is None else raised(*plain)
+    return raised(*plain)
 
 
 @define(eq=False)
@@ -217,6 +221,8 @@ class WriteGroups:
             not write.datacenter
             and len(write.entry.data) <= GROUPED_BYTES_MAX
             and not (write.command is None or write.command.reads_only)
+            # Access control may permit a part of a batch, which only `Write` can carry out.
+            and not isinstance(write.command, Batch)
             and trio.current_time() >= self._alone_until
         )
 

@@ -29,6 +29,10 @@ Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
 """Takes a function of the user, and returns an async function with which trio calls it."""
 
 
+class TaskCancelled(RuntimeError):
+    """asyncio has cancelled the task of a user's function, as `asyncio.run` does at its end."""
+
+
 class UserLoop:
     """The loop of asyncio that is running when this object is created."""
 
@@ -71,7 +75,7 @@ class UserLoop:
                 await done.wait()
             raise
         if tasks[0].cancelled():
-            raise RuntimeError("asyncio has cancelled the task that ran this function")
+            raise TaskCancelled("asyncio has cancelled the task that ran this function")
         return tasks[0].result().unwrap()
 
 

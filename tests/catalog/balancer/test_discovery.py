@@ -27,6 +27,7 @@ from catalog.api import ScopedCatalog
 from catalog.balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog.balancer.connection import AgentAccess
 from catalog.balancer.discovery import follow_service
+from catalog.features.coordinates.table import Coordinates
 from catalog.features.local.cached import LookupCache
 from catalog.testing import open_cluster
 from catalog.wan.requests import Datacenters
@@ -364,6 +365,26 @@ def test_a_service_that_is_no_longer_used_makes_room_until_it_is_used_again(agen
         with first.pick():
             wait_until(lambda: followed == {"a", "c"})
         assert balancers["a"] is first
+
+
+@pytest.mark.long
+def test_the_end_of_the_asyncio_loop_is_no_error_of_follow(agent, caplog):
+    """`asyncio.run` cancels all tasks at its end. A program that lives on still gets updates."""
+    starts = []
+
+    async def follow(client, balancer):
+        starts.append(balancer)
+        async for _ in client.watch(Coordinates()):
+            balancer.update([Endpoint("a", "10.0.0.1", 80)])
+
+    async def pick(balancers):
+        async with balancers["web"].pick():
+            pass
+
+    with Balancers(agent.address, config=PATIENT, follow=follow) as balancers:
+        asyncio.run(pick(balancers))
+        wait_until(lambda: len(starts) > 1)
+    assert "trying again" not in caplog.text
 
 
 def test_follow_runs_in_the_asyncio_loop_of_its_user_or_in_a_thread(agent):

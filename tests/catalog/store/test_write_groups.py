@@ -28,7 +28,7 @@ from catalog.extend import READ, WRITE, Need
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.rpc.codec import Encoded
 from catalog.rpc.serving import Decoder
-from catalog.store.transactions import Batch
+from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import OPEN_SESSION, Write
 from catalog.store.write_groups import (
     ALONE_SECONDS,
@@ -151,9 +151,14 @@ async def test_an_unknown_command_harms_no_other_write_of_its_group(autojump_clo
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_access_control_decides_about_each_write_of_a_group(autojump_clock, groups, role):
-    """It also hides results, and never lends one caller the token of another."""
-    acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root")
+async def test_access_control_decides_about_each_write_of_a_group(
+    autojump_clock, groups, role, tmp_path
+):
+    """It decides once, hides results, and never lends one caller the token of another."""
+    audit = tmp_path / "audit.log"
+    acl = AccessConfig(
+        enabled=True, default_policy="deny", initial_management="root", audit_log=audit
+    )
     rules = {f"counters/{name}": {"policy": "write"} for name in ("first", "a", "b")}
     policy = Policy(str(uuid4()), "some", json.dumps({"feature": rules}))
     token = Token(str(uuid4()), str(uuid4()), policies=[policy.id])
@@ -161,10 +166,11 @@ async def test_access_control_decides_about_each_write_of_a_group(autojump_clock
         for command in (SetPolicy(policy), SetToken(token)):
             await node.ask(ChangeAccess(command, acl_token="root"))
         commands = Count("a"), Count("denied"), Batch([Count("b"), Count("denied")])
+        commands += (Transaction([Count("b"), Count("denied")]),)
         writes = [Write(command, acl_token=token.secret) for command in commands]
         writes += [Write(Count("c"), acl_token="root"), Write(Count("denied"))]
 
-        allowed, denied, batch, of_root, anonymous = await together(node, writes)
+        allowed, denied, batch, transaction, of_root, anonymous = await together(node, writes)
 
         await cluster.settle()
         assert counts(node) == {"a": 1, "b": 1, "c": 1}
@@ -173,6 +179,8 @@ async def test_access_control_decides_about_each_write_of_a_group(autojump_clock
     assert isinstance(denied, PermissionDenied)
     assert isinstance(anonymous, PermissionDenied)
     assert [part.ok for part in batch.parts] == [True, False]
+    assert (transaction.ok, [part.ok for part in transaction.parts]) == (False, [True, False])
+    assert audit.read_text().count('"decision": "denied"') == 4
 
 
 @pytest.mark.long
