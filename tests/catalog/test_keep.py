@@ -230,3 +230,8 @@ def test_asyncio_and_threads_keep_rows():
         assert server.read(Workers()) == ()
         with pytest.raises(RowLost, match="removed"):
             asyncio.run(lose_a_row(server.address))
+        with pytest.raises(RowLost, match="removed"), server.keep(WORKERS, LLAMA) as kept:  # noqa: PT012
+            server.do(Remove("w1"))
+            with suppress(RowLost):
+                kept.put(QWEN)
+            kept.wait_lost()

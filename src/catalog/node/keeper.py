@@ -63,7 +63,7 @@ class KeptRow(Leased, Generic[Row]):
         """See `Holder.number`."""
         self._ttl = inf
         self._scope = trio.CancelScope()
-        self._ended = trio.Event()
+        self._block_ended = trio.Event()
         self._reason = ""
 
     @property
@@ -81,7 +81,7 @@ class KeptRow(Leased, Generic[Row]):
 
     async def wait_lost(self) -> None:
         """Wait for as long as the row is ours. This suits a block that has nothing else to do."""
-        await self._ended.wait()
+        await self._block_ended.wait()
 
     async def put(self, row: Row) -> None:
         """Replace the row, with the table's `on_keep` command. Raises the errors of `Registry.do`.
@@ -161,7 +161,7 @@ class Keeper:
             # time is over. A lost row is gone, or its servers are out of reach.
             may_release = not kept.lost and not kept.is_used_elsewhere
             kept._lose("its block or its connection has ended")
-            kept._ended.set()
+            kept._block_ended.set()
             self._blocks.remove((table.name, kept.key))
             if may_release:
                 await self._release(kept)

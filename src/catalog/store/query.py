@@ -196,7 +196,8 @@ def request_class(kind: Any) -> type[QueryRequest[Any]]:
     }
     body["__annotations__"] = {names[name]: hints.get(name, Any) for name in names}
     body |= {"__module__": kind.__module__, "QUERY": kind, "NAMES": names}
-    base = UserQueryRequest[_value_type_of(kind)]  # type: ignore[misc]
+    generic: Any = UserQueryRequest
+    base = generic[_value_type_of(kind)]
     return frozen(new_class(kind.__name__, (base,), exec_body=lambda space: space.update(body)))
 
 
@@ -222,7 +223,8 @@ def _value_type_of(kind: Any) -> Any:
             return (get_args(base) or (Any,))[0]
         if issubclass(origin, Query):
             inherited = _value_type_of(origin)
-            return get_args(Reply[inherited][get_args(base)])[0] if get_args(base) else inherited  # type: ignore[valid-type, misc]
+            reply: Any = Reply
+            return get_args(reply[inherited][get_args(base)])[0] if get_args(base) else inherited
     return Any
 
 
