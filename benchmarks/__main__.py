@@ -25,6 +25,7 @@ BENCHMARKS = {
     "balancer": "the load balancer: its cost in httpx; latency and failures beside round robin",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
     "report": "all tables of benchmarks/results.md, measured again",
+    "picture": "the picture of the README, drawn from the recorded results",
 }
 EXPERIMENTS = {
     "core": "the Raft core alone: three servers in one thread, no input or output",

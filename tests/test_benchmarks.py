@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import calls, client_pauses, report
+from benchmarks import calls, client_pauses, picture, report
 from benchmarks.__main__ import BENCHMARKS, EXPERIMENTS
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM
 from benchmarks.cluster import parse_peer
@@ -27,7 +27,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", [name for name in BENCHMARKS | EXPERIMENTS if name != "report"])
+@pytest.mark.parametrize("name", sorted((BENCHMARKS | EXPERIMENTS).keys() - {"report", "picture"}))
 def test_a_benchmark_runs_and_prints_its_ratios(name):
     """It runs in its quick mode and prints a table."""
     if name == "page" and CHROMIUM is None:
@@ -109,6 +109,13 @@ def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     assert page.read_text().startswith("Before.\n<!-- python -m benchmarks wire -->\n")
     assert "old figures" not in page.read_text()
     assert page.read_text().endswith(f"{machine()}.*\n<!-- end -->\nBetween.\n{other}\n")
+
+
+def test_the_picture_shows_the_recorded_results(tmp_path):
+    """After measuring, draw it again with `python -m benchmarks picture`."""
+    picture.main([f"--output={tmp_path / 'speed.svg'}"])
+
+    assert picture.PICTURE.read_text() == (tmp_path / "speed.svg").read_text()
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/performance.md"])

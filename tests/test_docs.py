@@ -42,6 +42,20 @@ def test_every_page_has_a_place_in_the_site():
     assert sorted(PAGES) == sorted((DOCS / f"{name}.md").resolve() for name in ["index", *listed])
 
 
+def words_on_path(heading: str) -> int:
+    """Return the words, code included, of the pages that a section of the first page links to."""
+    section = (DOCS / "index.md").read_text().split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    pages = set(re.findall(r"\]\(([^)#]+\.md)", section))
+    assert pages
+    return sum(len((DOCS / page).read_text().split()) for page in pages)
+
+
+@pytest.mark.parametrize(("heading", "words_max"), [("If you embed Raft", 12_000)])
+def test_a_reading_path_is_short(heading, words_max):
+    """What few users need belongs into `docs/reference/`."""
+    assert words_on_path(heading) <= words_max
+
+
 def is_run(page: Path, marker: str, language: str, code: str) -> bool:
     """Return whether a test takes all such blocks of a page, or this one by its marker's name."""
     kind, _, name = marker.partition(": ")

@@ -52,6 +52,13 @@ def test_the_examples_run_as_written(name, printed, tmp_path):
     assert printed == done.stdout
 
 
+def test_the_nightly_job_is_that_of_the_guide():
+    """The tests of the guide run that program, so README.md must not have a variant of it."""
+    (nightly,) = re.findall(r"(?s)<!-- file: nightly.py -->\n```python\n.*?```", README)
+
+    assert nightly in (ROOT / "docs" / "guides" / "leader-election.md").read_text()
+
+
 def anchors(page: Path) -> set[str]:
     """Return the names under which GitHub and Sphinx link to the headings of a page."""
     headings = re.findall(r"(?m)^#+ (.*)$", page.read_text())
