@@ -104,9 +104,11 @@ from catalog.store.leases import RenewRow, RenewRows
 from catalog.store.query import Reply
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 from catalog.store.write import Write
+from catalog.store.write_groups import Writes
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.feed import Delta
 from catalog.watch.requests import Tables, TableSummary, Watch, WatchBatch, WatchMany, WatchUpdate
+from quorum.machine.session_requests import command_request
 from rumor.core.coordinates import ORIGIN
 from tests.catalog.standard import REQUESTS
 
@@ -126,6 +128,7 @@ HEALTH = ServerHealth("s", "h:1", "alive", True, True, False, True, 1.0, None, 7
 
 EXAMPLES = [
     (Write(PutKey("k", b"v", cas=3)), Applied(4, Refusal.CONFLICT, "no")),
+    (Writes((Write(PutKey("k", b"v")).entry,), (command_request(1, 1, 1, b""),)), None),
     (RenewRow("sessions", "s"), True),
     (RenewRows("client", {"workers": {"w1": 1}}), (1,)),
     (RenewSession("s"), SESSION),
@@ -225,6 +228,7 @@ def test_few_requests_may_not_be_repeated():
         ChangeAccess,
         Bootstrap,
         Write,
+        Writes,
         RestoreChunk,
         RemovePeer,
         TransferLeadership,

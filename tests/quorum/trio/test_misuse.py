@@ -235,8 +235,8 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
         with pytest.raises(MachineTooOld) as caught:
             async with opened("cem", Sleeper()):
                 await trio.sleep_forever()
-    assert "`wake` is missing" in str(caught.value)
-    assert "start it with the release that the cluster has activated" in str(caught.value)
+    assert "asks for 'wake', which Sleeper does not have" in str(caught.value)
+    assert "run a release that has it" in str(caught.value)
 
 
 @define

@@ -70,7 +70,7 @@ ENDPOINTS = {
         GET coordinate/nodes; GET coordinate/node/node-x; GET acl/token/self; GET acl/replication;
         POST acl/login; POST internal/acl/authorize [];
         GET overview; GET history; GET history/instances?at=2100-01-01T00:00:00Z; GET locks;
-        GET instances; GET instances?service=sv-a;
+        GET instances; GET instances?service=sv-a; GET tables; GET tables/keys; GET tables/services;
         PUT txn [{{"KV":{{"Verb":"get-tree","Key":"k"}}}}]""",
     "key:read:ka": "GET kv/ka; GET kv/ka?raw&stale",
     "key:write:ka": f"""PUT kv/ka; PUT kv/ka?acquire={ID}; DELETE kv/ka;

@@ -19,7 +19,8 @@ from catalog import AgentConfig, Command, Feature, Store, Table, open_node
 from catalog.extend import READ, Need
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog_agent.cli import main
-from catalog_agent.cli.tables import _for_json, _rows
+from catalog_agent.cli.tables import _rows
+from catalog_agent.table_rows import for_json
 from tests.catalog.features.acl.test_custom_features import DENY, ROOT
 
 LIMIT_SECONDS = 120
@@ -100,7 +101,7 @@ async def test_tables_and_their_rows_are_listed(run):
 
 def test_numbers_that_json_lacks_become_texts():
     """A strict parser would refuse the whole output for one `Infinity`."""
-    assert ["inf", "nan", 1.5] == _for_json([float("inf"), float("nan"), 1.5])
+    assert ["inf", "nan", 1.5] == for_json([float("inf"), float("nan"), 1.5])
 
 
 @pytest.mark.parametrize(
