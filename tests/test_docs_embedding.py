@@ -17,6 +17,7 @@ pytestmark = pytest.mark.long
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGES = (
     "embedding.md",
+    "gossip.md",
     "registry.md",
     "upgrades.md",
     *sorted(f"guides/{page.name}" for page in DOCS.glob("guides/*.md")),

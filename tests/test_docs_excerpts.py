@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import re
 from functools import partial
 from inspect import iscoroutine
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,11 +17,14 @@ import trio
 import catalog
 import rumor
 from catalog.features import kv
+from catalog.features.acl.rules import parse_rules
 from rumor.testing import MemoryNetwork
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 TEXT = (DOCS / "gossip.md").read_text() + (DOCS / "registry.md").read_text()
 EXCERPTS = dict(re.findall(r"<!-- excerpt: (\w+) -->\n```python\n(.*?)```", TEXT, re.DOTALL))
+# The gossip runs under trio here, for its virtual time. Only asyncio has to await this call.
+EXCERPTS["records"] = EXCERPTS["records"].replace("await bob.records", "bob.records")
 PUBLIC = {name: getattr(module, name) for module in (rumor, catalog, kv) for name in module.__all__}
 
 
@@ -32,13 +36,9 @@ async def run(excerpt: str, variables: dict[str, Any]) -> None:
         await result
 
 
-@pytest.fixture
-async def agent():
-    """Yield a registry of one server."""
-    async with catalog.open_catalog(
-        catalog.AgentConfig.dev(name="ann", bind="127.0.0.1:0")
-    ) as agent:
-        yield agent
+def open_registry():
+    """Return a registry of one server, for asyncio."""
+    return catalog.aio.open_catalog(catalog.AgentConfig.dev(name="ann", bind="127.0.0.1:0"))
 
 
 @pytest.fixture
@@ -79,27 +79,43 @@ async def test_an_agent_opens_with_a_keyring():
     await run("keyring", {"key": bytes(16), "open_agent": opener})
 
 
-async def test_a_service_is_registered_found_and_drained(agent):
+def test_a_service_is_registered_found_and_drained():
     """The three blocks follow each other; the subscription ends with its first line."""
-    scope = trio.CancelScope()
 
-    async def serve_requests():
-        with scope:
-            await run("finding", {"catalog": agent, "print": lambda _: scope.cancel()})
-        await run("maintenance", {"catalog": agent})
+    class Printed(Exception):
+        pass
 
-    await run("registering", {"catalog": agent, "serve_requests": serve_requests})
+    async def main():
+        async with open_registry() as registry:
+            names = {"registry": registry, "print": Mock(side_effect=Printed)}
 
-    assert scope.cancelled_caught
+            async def serve_requests():
+                with pytest.raises(Printed):
+                    await run("finding", names)
+                await run("maintenance", names)
+
+            await run("registering", names | {"serve_requests": serve_requests})
+
+    asyncio.run(main())
 
 
-async def test_keys_and_locks_work(agent):
+def test_keys_and_locks_work():
     """The lock's block writes with a fencing token."""
     storage = AsyncMock()
-    names: dict[str, Any] = {"catalog": agent, "storage": storage, "data": b""}
+    names: dict[str, Any] = {"storage": storage, "data": b""}
 
-    for excerpt in ("transaction", "locks"):
-        await run(excerpt, names)
+    async def main():
+        async with open_registry() as names["registry"]:
+            for excerpt in ("transaction", "locks"):
+                await run(excerpt, names)
+            return (await names["registry"].get("config/version")).value
 
-    assert b"2" == (await agent.get("config/version")).value
+    assert b"2" == asyncio.run(main())
     storage.write.assert_awaited_once_with(b"", fence=names["held"].token.lock_index)
+
+
+def test_the_policy_of_the_guide_can_be_parsed():
+    (rules,) = re.findall(
+        r"(?s)```text\n(service .*?)```", (DOCS / "access-control.md").read_text()
+    )
+    assert 5 == len(parse_rules(rules))

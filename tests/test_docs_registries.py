@@ -51,24 +51,25 @@ def running(*words, **variables):
 
 def test_the_registry_runs_in_one_process():
     """The second command is refused with its own sentence."""
-    assert re.fullmatch(r"\['10.0.1.1'\]\n.*another backend is named 'a'.*\n", run("first.py"))
+    assert f"```text\n{run('first.py')}```" in PAGE
 
 
 @pytest.mark.long
 def test_three_servers_form_a_cluster():
-    """A client writes and reads as soon as they have met."""
+    """A client writes and reads as soon as they have met. SIGTERM ends a server's block."""
     lines = blocks(PAGE, "commands")["servers"]
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     for number, address in enumerate(addresses, 1):
         lines = lines.replace(f"10.0.0.{number}:8300", address)
 
     with ExitStack() as stack:
-        for line in lines.splitlines():
-            stack.enter_context(running(*line.split()[1:]))
+        servers = [stack.enter_context(running(*line.split()[1:])) for line in lines.splitlines()]
         with blocking.connect_node(addresses[0], wait=True, hold=60) as registry:
             registry.ask(Health())
 
         assert "['a']\n" == run("client.py", addresses[1])
+        servers[1].terminate()
+        assert 0 == servers[1].wait(timeout=120)
 
 
 @pytest.mark.long
@@ -77,12 +78,13 @@ def test_the_new_release_has_its_command_and_its_rows_feed_a_balancer():
     program = f"""
 import catalog.blocking
 from backends import *
-from catalog.balancer import BalancerConfig, Balancers, Endpoint
+from catalog.balancer import BalancerConfig
 from release2 import PROXY, RemoveSite
 {CALLING["follow"]}
 with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PROXY) as node:
     node.do(Add(Backend("a", "shop", "10.0.1.1", 8000)))
-    with Balancers(node.address, follow=follow, config=BalancerConfig(wait=60)) as balancers:
+    servers = "127.0.0.1:1," + node.address
+    with Balancers(servers, follow=follow, config=BalancerConfig(wait=60)) as balancers:
         with balancers["shop"].pick() as instance:
             print(instance.address)
     node.do(RemoveSite("shop"))
@@ -100,7 +102,6 @@ def test_a_member_gets_shards_and_is_reported_and_probed():
 import asyncio, builtins, sys
 import catalog
 from shards import *
-from catalog import Query
 lines = asyncio.Queue()
 print = lambda *words: lines.put_nowait(" ".join(map(str, words)))
 {examples["subscribe"]}
