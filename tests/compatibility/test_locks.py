@@ -27,3 +27,13 @@ def test_a_log_of_0_3_replays_to_the_same_results_and_states(tmp_path, kind, fro
         entry = Entries(index, (1,), (stamp,), b"\0", (bytes.fromhex(payload),))
         assert [bytes.fromhex(result)] == machine.apply(entry)
         assert bytes.fromhex(state) == machine.state_digest()
+
+
+@pytest.mark.parametrize("kind", [Lock, Locks])
+def test_the_queue_alone_does_not_replace_the_schemas_that_0_3_has_recorded(tmp_path, kind):
+    """Release 0.3 could not start with the new ones, so the cluster could not go back."""
+    sample = json.loads((unpacked("0.3", tmp_path) / "locks.json").read_text())[kind.__name__]
+    machine = Replicated(kind())
+    machine.restore(bytes.fromhex(sample["snapshot after 20"]))
+
+    assert machine.is_active

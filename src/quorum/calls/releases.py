@@ -104,6 +104,8 @@ async def encode_call(
     deadline = trio.current_time() + WAIT_SECONDS
     while trio.current_time() < deadline:
         if not _awaits_founding(server, machine):
+            if machine.is_active:
+                break  # there is no newer release to wait for
             with suppress(NotUpgraded):
                 return machine.encode_call(*call)
         await trio.sleep(POLL_SECONDS)

@@ -92,9 +92,11 @@ class Schema:
     nodes: Sequence[Node]
 
     @classmethod
-    def of_type(cls, kind: Any, converter: Converter = CONVERTER) -> Schema:
-        """Describe the values of an annotation."""
-        builder = _Builder(converter)
+    def of_type(
+        cls, kind: Any, converter: Converter = CONVERTER, *, as_in_0_3: bool = False
+    ) -> Schema:
+        """Describe the values of an annotation; with `as_in_0_3`, without `added_after_0_3`."""
+        builder = _Builder(converter, as_in_0_3=as_in_0_3)
         return cls(builder.type(kind), builder.nodes)
 
     @classmethod
@@ -141,6 +143,11 @@ class Schema:
         return self.root, rows
 
 
+def added_after_0_3(kind: type) -> Collection[str]:
+    """Return the fields and commands that a class of ours, such as `Lock`, has gained since 0.3."""
+    return getattr(kind, "_ADDED_AFTER_0_3", ())
+
+
 def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any) -> Node:
     fields = {name: Field(tuple(each), default) for name, (each, default) in fields.items()}
     node = Node(kind, tuple(map(tuple, parts)), fields, values)
@@ -150,8 +157,8 @@ def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any
 class _Builder:
     """Collects the nodes of a schema."""
 
-    def __init__(self, converter: Converter) -> None:
-        self._converter = converter
+    def __init__(self, converter: Converter, *, as_in_0_3: bool = False) -> None:
+        self._converter, self._as_in_0_3 = converter, as_in_0_3
         self.nodes: list[Node] = []
         self._records: dict[Any, Type] = {}
 
@@ -213,6 +220,8 @@ class _Builder:
         hints = field_hints(origin)
         fields = {tag: self.field(None, None)} if tag else {}
         for name, default in field_defaults(origin).items():
+            if self._as_in_0_3 and name in added_after_0_3(origin):
+                continue
             field = self.field(filled(hints.get(name, Any), held), default)
             fields[name] = field._replace(from_factory=has_factory(origin, name))
         self.nodes[position] = Node("record", fields=fields, former=former_fields_of(origin))

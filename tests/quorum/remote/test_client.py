@@ -227,7 +227,7 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
 
     await servers.start("a")
     async with quorum.connect(servers.at["a"]) as client:
-        with pytest.raises(TypeError, match="App has no command 'put'"):
+        with pytest.raises(TypeError, match="App has no command 'put', but a field has: use `part"):
             await client.do(Dict.put, "a", 1)
         with pytest.raises(TypeError, match="cannot read the arguments of add"):
             await client.do(Other.add, "one")
