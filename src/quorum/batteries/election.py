@@ -187,7 +187,7 @@ def _logging_errors() -> Iterator[None]:
     except (LeaseLost, ClusterRecovered) as lost:
         log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
     except Exception as error:
-        text = "the leader's job has failed: %(error)s"
+        text = "the job of a lock's holder has failed: %(error)s"
         log_event(ERROR, "job_failed", text, error=repr(error), exc_info=error)
         raise
 

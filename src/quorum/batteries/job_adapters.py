@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from inspect import iscoroutine
+from functools import partial
+from inspect import isawaitable, iscoroutine
 from math import inf
 from threading import get_ident
 from typing import Any, TypeAlias
@@ -12,11 +14,12 @@ from typing import Any, TypeAlias
 import trio
 
 from quorum.batteries.lock import LeaseLost
+from quorum.batteries.schedules import Run
 from quorumkit.bridge.from_asyncio import AsyncOpening
 from quorumkit.bridge.opening import Opening
-from quorumkit.bridge.user_functions import UserLoop
+from quorumkit.bridge.user_functions import UserLoop, is_async
 
-TrioJob: TypeAlias = Callable[[Any], Awaitable[object]]
+TrioJob: TypeAlias = Callable[[Any], Awaitable[Any]]
 
 OpenInTrio: TypeAlias = Callable[[Any, TrioJob], AbstractAsyncContextManager[None]]
 """Takes a replica or a client of trio and a job, and calls the job during its block."""
@@ -29,23 +32,51 @@ def open_with_thread_job(
 
     def enter(itself: Opening[None]) -> Any:
         awaited_by = [one for one in (itself, facade.callers.opening) if one]
-        return facade.callers.enter(open_in_trio(facade.inner, _in_thread(job, awaited_by)))
+        in_thread = _in_thread(partial(call_plain_job, job), awaited_by)
+        return facade.callers.enter(open_in_trio(facade.inner, in_thread))
 
     return Opening(enter)
 
 
 def open_with_asyncio_job(
-    facade: Any, job: Callable[[Any], Awaitable[object]], open_in_trio: OpenInTrio
+    facade: Any, job: Callable[[Run], object], open_in_trio: OpenInTrio
 ) -> AsyncOpening[None]:
-    """Open a block for a replica or a client of `quorum.aio`. Each call is a task of its loop."""
+    """Open a block of `every` for a replica or a client of `quorum.aio`.
+
+    An async job is a task of the caller's loop. A plain function would block that loop, so it gets
+    a thread. If it returns a coroutine, as `lambda run: send(run, "daily")` does, the loop runs it.
+    """
 
     @asynccontextmanager
     async def enter(_itself: object) -> AsyncIterator[None]:
-        in_loop = UserLoop(cleanup_seconds=inf).adapt(job)  # the lock lasts until the job has ended
-        async with facade.callers.enter(open_in_trio(facade.inner, in_loop)):
+        # The lock lasts until the job has ended, however long it takes to clean up.
+        in_loop = UserLoop(cleanup_seconds=inf).adapt(_call_in_asyncio)
+
+        async def call(run: Run) -> None:
+            if is_async(job):
+                await in_loop(job, run)
+                return
+            # Trio refuses a coroutine as the result of a thread, so it comes in a list.
+            [result] = await _in_thread(lambda _: [job(run)], ())(run)
+            if isawaitable(result):
+                await in_loop(lambda _: result, run)
+
+        async with facade.callers.enter(open_in_trio(facade.inner, call)):
             yield
 
     return AsyncOpening(enter)
+
+
+async def _call_in_asyncio(job: Callable[[Run], object], run: Run) -> None:
+    run.token.check()  # another task may have blocked the loop meanwhile
+    try:
+        if isawaitable(result := job(run)):
+            await result
+    except asyncio.CancelledError:
+        # The end of `asyncio.run` cancels all tasks. That interrupts the run, and is no failure.
+        if (task := asyncio.current_task()) and task.cancelling():
+            run.token.end()
+        raise
 
 
 def call_plain_job(job: Callable[[Any], object], argument: object) -> None:
@@ -58,11 +89,11 @@ def call_plain_job(job: Callable[[Any], object], argument: object) -> None:
 def _in_thread(job: Callable[[Any], object], awaited_by: Sequence[Opening[Any]]) -> TrioJob:
     """Wrap a job for trio. A cancellation ends the token, and waits for the thread."""
 
-    def run(argument: object) -> None:
+    def run(argument: object) -> object:
         for opening in awaited_by:
             opening.awaited_threads.add(get_ident())
         try:
-            call_plain_job(job, argument)
+            return job(argument)
         except LeaseLost:
             trio.from_thread.check_cancelled()  # the end of the block is no loss
             raise

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     asynccontextmanager,
     suppress,
 )
@@ -18,7 +17,8 @@ from quorum.batteries.jobs import TrioSchedules
 from quorum.batteries.schedules import JobStatus, Schedules
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
-from quorumkit.bridge.from_threads import ThreadCallers
+from quorumkit.bridge.from_threads import ThreadCallers, is_blocking
+from quorumkit.bridge.opening import Opening
 from quorumkit.extras import from_extra
 from quorumkit.nursery import background_tasks
 
@@ -40,13 +40,15 @@ def exported_jobs(
 @overload
 def exported_jobs(
     schedules: Facade[ThreadCallers, TrioSchedules], registry: CollectorRegistry
-) -> AbstractContextManager[None]: ...
+) -> Opening[None]: ...
 def exported_jobs(schedules: Any, registry: CollectorRegistry) -> Any:
     """Add all jobs of a `Schedules` to a registry during the block, wherever they run.
 
-    Use `async with`, or `with` for `quorum.blocking`. The values are read every five seconds. In an
-    outage they stay as they were, so an alert for a due time in the past still fires.
+    Use `async with`. For `quorum.blocking`, use `with` or `open()`. The values are read every five
+    seconds. In an outage they stay as they were, so an alert for a past due time still fires.
     """
+    if is_blocking(schedules):
+        return Opening(lambda _: schedules.callers.enter(_exported_jobs(schedules.inner, registry)))
     if isinstance(schedules, Facade):
         return schedules.callers.enter(_exported_jobs(schedules.inner, registry))
     return _exported_jobs(schedules, registry)

@@ -10,25 +10,27 @@ each run (`quorum.batteries.schedules`), and remembers nothing itself.
 
 from __future__ import annotations
 
-import asyncio
+import atexit
+import inspect
 import os
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 from logging import ERROR, INFO, WARNING
 from typing import Any, Final, TypeAlias, overload
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from quorum import Client, Indeterminate, QuorumError, Replica, Unavailable
 from quorum.batteries.election import RESTART_SECONDS, leading
 from quorum.batteries.job_adapters import open_with_asyncio_job, open_with_thread_job
 from quorum.batteries.lock import LEASE, RELEASE_SECONDS, RETRY_SECONDS, Token, check_lease
-from quorum.batteries.schedules import JobRecord, RunStatus, Schedules
+from quorum.batteries.schedules import JobRecord, Run, RunStatus, Schedules
 from quorum.batteries.timetable import Timetable, timetable_of
 from quorum.log import log_event
 from quorumkit.bridge.callers import Facade
@@ -52,19 +54,8 @@ ERROR_CHARACTERS_MAX: Final = 500
 
 TrioSchedules: TypeAlias = Replica[Schedules] | Client
 
-
-@frozen
-class Run:
-    """The argument of a scheduled job."""
-
-    due: datetime
-    """The time for which the job runs, with the offset of the schedule's time zone. It is the same
-    in all attempts, so it serves as an idempotency key."""
-    token: Token
-    """The fencing token. It is higher in each further attempt."""
-    attempt: int
-    """1 at first. A higher number means that an earlier attempt may have done any part of the work,
-    or all of it, before its copy stopped."""
+_open_blocks: Counter[tuple[str, str]] = Counter()
+"""The number of open blocks of `every` in this process, by the names of their copy and job."""
 
 
 @overload
@@ -81,7 +72,7 @@ def every(
 def every(
     schedules: Facade[AsyncioCallers, TrioSchedules],
     schedule: str | timedelta | float,
-    job: Callable[[Run], Awaitable[object]],
+    job: Callable[[Run], object],
     *,
     timezone: str | tzinfo = UTC,
     name: str | None = None,
@@ -121,34 +112,39 @@ def every(
         schedules: a replica or a client of `Schedules`, for trio, asyncio or threads.
         schedule: a cron expression, which needs the extra `quorumkit[cron]`; or an interval, as a
             `timedelta` or in seconds. Intervals count from 1970, so an hour is due on the hour.
-        job: an async function, or a plain one for `quorum.blocking`.
+        job: takes a `Run`. For trio it is an async function, and for `quorum.blocking` a plain one.
+            For asyncio it may be either, and a plain function runs in a thread.
         timezone: the time zone of a cron expression and of `Run.due`, such as "Europe/Berlin".
         name: identifies the job in all processes; by default the function's module and name.
         lease: seconds until another process takes over if this one crashes.
 
     Raises:
         ValueError: the schedule or the lease is invalid, or the job is a lambda without a `name`.
+        TypeError: the job does not take a `Run` as its only argument.
         zoneinfo.ZoneInfoNotFoundError: there is no such time zone.
 
     """
     check_lease(lease)
+    _check_takes_run(job)
     open_in_trio = partial(_every, name or _name_of(job), timetable_of(schedule, timezone), lease)
     if is_blocking(schedules):
         return open_with_thread_job(schedules, job, open_in_trio)
     if isinstance(schedules, Facade):
-        return open_with_asyncio_job(schedules, partial(_call_in_asyncio, job), open_in_trio)
+        return open_with_asyncio_job(schedules, job, open_in_trio)
     return open_in_trio(schedules, job)
 
 
-async def _call_in_asyncio(job: Callable[[Run], Awaitable[object]], run: Run) -> None:
-    run.token.check()  # another task may have blocked the loop meanwhile
+def _check_takes_run(job: Any) -> None:
+    """Other schedulers pass no argument. This mistake would first show when the job is due."""
     try:
-        await job(run)
-    except asyncio.CancelledError:
-        # The end of `asyncio.run` cancels all tasks. That interrupts the run, and is no failure.
-        if (task := asyncio.current_task()) and task.cancelling():
-            run.token.end()
-        raise
+        inspect.signature(job, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise TypeError(
+            f"{job!r:.100} cannot be called as `job(run)` ({error}): pass a function with one "
+            f"parameter, which gets the due time and the token"
+        ) from None
+    except ValueError:
+        pass  # Python does not know the signature of some built-in functions
 
 
 def _name_of(job: Any) -> str:
@@ -174,10 +170,49 @@ async def _every(
     ):
         nursery.start_soon(scheduler.take_part_in_votes)
         try:
-            yield
+            with _warning_if_scheduled_twice(scheduler.copy, name), _stopping_at_exit(scheduler):
+                yield
         finally:
-            with trio.move_on_after(STOP_SECONDS):
-                await scheduler.running.acquire()  # and keep it, so that no further run begins
+            await scheduler.stop()
+
+
+@contextmanager
+def _stopping_at_exit(scheduler: _Scheduler) -> Iterator[None]:
+    """Let a run finish if the interpreter exits during the block, as a worker of gunicorn does.
+
+    The exit closes the client, which would interrupt the run. But `atexit` calls its functions in
+    the reverse order of their registration, so this one comes first.
+    """
+    trio_token, process = trio.lowlevel.current_trio_token(), os.getpid()
+
+    def stop() -> None:
+        if os.getpid() == process:  # a forked process has no trio thread
+            with suppress(trio.RunFinishedError, trio.Cancelled):
+                trio.from_thread.run(scheduler.stop, trio_token=trio_token)
+
+    atexit.register(stop)
+    try:
+        yield
+    finally:
+        atexit.unregister(stop)
+
+
+@contextmanager
+def _warning_if_scheduled_twice(copy: str, name: str) -> Iterator[None]:
+    """Two blocks with one name compete for one job, so one of them would silently never run."""
+    if _open_blocks[copy, name]:
+        text = (
+            "this process schedules the job %(job)s twice, and only one of the two runs: "
+            "give each its own `name=`"
+        )
+        log_event(WARNING, "scheduled_twice", text, job=name)
+    _open_blocks[copy, name] += 1
+    try:
+        yield
+    finally:
+        _open_blocks[copy, name] -= 1
+        if not _open_blocks[copy, name]:
+            del _open_blocks[copy, name]
 
 
 class _Scheduler:
@@ -194,8 +229,16 @@ class _Scheduler:
         self._name, self._timetable, self._job = name, timetable, job
         machine = socket.gethostname() if isinstance(schedules, Client) else schedules.server.id
         self.copy = f"{machine}/{os.getpid()}"
-        self.running = trio.Lock()
+        self._running = trio.Semaphore(1)
         """Is held during a run, from before its first command until after its last."""
+        self._is_stopping = False
+
+    async def stop(self) -> None:
+        """Wait some seconds for the run that is under way, and begin no further one."""
+        if not self._is_stopping:
+            self._is_stopping = True
+            with trio.move_on_after(STOP_SECONDS):
+                await self._running.acquire()
 
     async def run_due_times(self, token: Token) -> None:
         """Run the job whenever it is due, for as long as this process holds its lock."""
@@ -250,7 +293,7 @@ class _Scheduler:
         return after, due
 
     async def _run(self, run: RunStatus, since: datetime, token: Token) -> None:
-        async with self.running:
+        async with self._running:
             next_due = self._timetable.first_after(run.due)
             if not await self._until_answered(Schedules.begin, run, since, next_due):
                 await trio.sleep(RETRY_SECONDS)  # the lock is lost, as the next renewal shows
@@ -300,23 +343,9 @@ class _Scheduler:
 
     async def take_part_in_votes(self) -> None:
         """Report this process's clock whenever a vote begins, until cancelled."""
-        has_warned = False
         while True:
             # The election meets the same errors, and logs them.
             with suppress(QuorumError, TypeError, ValueError):
                 async for _ in self._schedules.watch(Schedules.vote_number):
                     await self._schedules.do(Schedules.report_clock, self.copy, time.time())
-                    has_warned = has_warned or await self._warn_of_other_schedule()
             await trio.sleep(RESTART_SECONDS)
-
-    async def _warn_of_other_schedule(self) -> bool:
-        """Warn if the job runs by another schedule, as when one function is scheduled twice."""
-        record = await self._schedules.read(Schedules.record, self._name)
-        if record is None or record.status.schedule == self._timetable.text:
-            return False
-        text = (
-            "the job %(job)s has had the schedule %(schedule)s so far. That is normal if this "
-            "release changes it. If these are two jobs, give each its own `name=`"
-        )
-        log_event(WARNING, "other_schedule", text, job=self._name, schedule=record.status.schedule)
-        return True

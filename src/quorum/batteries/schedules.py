@@ -14,13 +14,27 @@ from attrs import define, evolve, field, frozen
 
 from quorum import NOW, Moment, command
 from quorum.batteries.clock_vote import TOLERANCE_SECONDS, ClockVote
-from quorum.batteries.lock import Locks
+from quorum.batteries.lock import Locks, Token
 
 PERIODS_MAX: Final = 16
 """The number of settled periods that a job keeps apart. All replicas must agree on it."""
 
 FORGET_SECONDS: Final = 30 * 24 * 3600.0
 """A job that no copy has had for so long is deleted. All replicas must agree on this number."""
+
+
+@frozen
+class Run:
+    """The argument of a scheduled job."""
+
+    due: datetime
+    """The time for which the job runs, with the offset of the schedule's time zone. It is the same
+    in all attempts, so it serves as an idempotency key."""
+    token: Token
+    """The fencing token. It is higher in each further attempt."""
+    attempt: int
+    """1 at first. A higher number means that an earlier attempt may have done any part of the work,
+    or all of it, before its copy stopped."""
 
 
 @frozen

@@ -12,6 +12,17 @@ from quorumkit.extras import from_extra
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
+NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+"""The short forms of crontab(5), which `cronsim` does not know."""
+
 
 class Timetable(ABC):
     """Computes due times. They are in UTC, where no time is missing or occurs twice."""
@@ -82,6 +93,6 @@ def timetable_of(schedule: str | timedelta | float, zone: str | tzinfo) -> Timet
     """Return the timetable for the arguments of `every`, or raise its errors."""
     zone = ZoneInfo(zone) if isinstance(zone, str) else zone
     if isinstance(schedule, str):
-        return _Cron(schedule, zone)
+        return _Cron(NICKNAMES.get(schedule, schedule), zone)
     interval = schedule if isinstance(schedule, timedelta) else timedelta(seconds=schedule)
     return _Interval(interval, zone)

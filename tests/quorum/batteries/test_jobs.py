@@ -2,6 +2,8 @@
 
 import asyncio
 import queue
+import subprocess
+import sys
 from collections import defaultdict
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -144,13 +146,12 @@ async def test_a_changed_schedule_begins_now_and_a_removed_job_is_not_due(
 
 
 async def test_a_function_that_is_scheduled_twice_gets_a_warning(autojump_clock, schedules, caplog):
-    """Both have the same name, so only one of the schedules runs."""
-    job = Job()
-    async with every(schedules, 10, job.run):
-        await trio.sleep(5)
-        await run_until(10, schedules, 7, job)
+    """The methods of two objects have one name. A later release of the job is no second one."""
+    async with every(schedules, 10, Job().run):
+        await run_until(10, schedules, 10, Job())
+    await run_until(20, schedules, 7, Job())
 
-    assert 1 == [one.event for one in caplog.records].count("other_schedule")
+    assert 1 == [one.event for one in caplog.records].count("scheduled_twice")
 
 
 def test_only_the_holder_begins_a_run_and_only_once():
@@ -174,6 +175,12 @@ def test_a_lambda_needs_a_name():
     """Two of them would be taken for one job."""
     with pytest.raises(ValueError, match="name="):
         every(None, 1, lambda _: None)  # type: ignore[call-overload]
+
+
+def test_a_job_without_a_parameter_is_refused_at_the_start():
+    """Otherwise it would fail in the night."""
+    with pytest.raises(TypeError, match="one parameter"):
+        every(None, 1, lambda: None, name="sweep")  # type: ignore[call-overload]
 
 
 @asynccontextmanager
@@ -283,6 +290,29 @@ def test_asyncio_runs_a_job_in_its_own_loop_and_lets_it_finish():
     assert {True} == set(events)
 
 
+def test_asyncio_runs_a_plain_job_in_a_thread_and_a_coroutine_that_it_returns_in_the_loop():
+    """The plain job waits for the loop, so it would wait for ever if it blocked the loop."""
+
+    async def main():
+        loop, results = asyncio.get_running_loop(), asyncio.Queue()
+
+        def plain(_run):
+            asyncio.run_coroutine_threadsafe(results.put("plain"), loop).result(60)
+
+        async with aio.open_replica("ann", Schedules(), **alone()) as schedules:
+            async with (
+                every(schedules, 0.05, plain),
+                every(schedules, 0.05, lambda _: results.put("lambda"), name="lambda"),
+            ):
+                seen = set()
+                while len(seen) < 2:
+                    seen.add(await results.get())
+            return await schedules.read(Schedules.jobs)
+
+    statuses = asyncio.run(main()).values()
+    assert ["succeeded"] * 2 == [each.last_run.outcome for each in statuses]
+
+
 def test_an_asyncio_run_whose_task_is_cancelled_is_repeated():
     """`asyncio.run` cancels all tasks at its end. To await a cancelled task is a failure."""
 
@@ -323,6 +353,36 @@ def test_a_thread_is_woken_at_the_end_and_its_run_is_repeated(monkeypatch):
             second = runs.get(timeout=60)
 
     assert (first.due, 2) == (second.due, second.attempt)
+
+
+LIKE_A_FLASK_WORKER = """
+import threading
+from prometheus_client import REGISTRY
+from quorum.batteries import Schedules, every
+from quorum.blocking import serve
+from quorum.metrics import exported_jobs
+
+def job(run):
+    has_begun.set()
+    run.token.wait(0.3)
+    print("finished")
+
+has_begun = threading.Event()
+schedules = serve(Schedules(), directory="data").open()
+exported_jobs(schedules, REGISTRY).open()
+every(schedules, 0.1, job).open()
+has_begun.wait()
+"""
+
+
+@pytest.mark.long
+def test_a_run_may_finish_when_the_interpreter_exits(tmp_path):
+    """Flask and Django have no place for a block, so they call `open()` and never `close()`."""
+    command = [sys.executable, "-c", LIKE_A_FLASK_WORKER]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    assert "finished" in result.stdout
+    assert "Traceback" not in result.stderr
 
 
 @define

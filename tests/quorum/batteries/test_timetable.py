@@ -26,6 +26,14 @@ def test_a_nightly_job_runs_once_in_both_nights_of_a_change():
     assert ["31 02:30+0200", "01 02:30+0100"] == due_times("30 2 * * *", AUTUMN, 2)
 
 
+def test_a_daily_job_runs_on_a_day_that_has_no_midnight():
+    """Summer time begins at midnight in Chile. `@daily` is crontab's name for `0 0 * * *`."""
+    timetable = timetable_of("@daily", "America/Santiago")
+    first = timetable.first_after(datetime(2022, 9, 10, 12, tzinfo=UTC))
+    both = first, timetable.first_after(first)
+    assert ["11 01:00", "12 00:00"] == [f"{timetable.local(each):%d %H:%M}" for each in both]
+
+
 def test_a_copy_that_starts_in_the_repeated_hour_waits_for_the_next_night():
     """It is 02:10 for the second time, and the job ran at the first 02:30."""
     assert ["01 02:30+0100"] == due_times("30 2 * * *", AUTUMN + timedelta(minutes=85), 1)
