@@ -7,6 +7,7 @@ back. Either the rows stay as they were acknowledged, or the server names what i
 # mypy: disable-error-code="attr-defined, arg-type"
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 
+import dataclasses
 import re
 from datetime import date
 from enum import Enum, Flag
@@ -165,6 +166,7 @@ async def check(servers: Servers, at: str, names: list[str], expected: Any) -> N
     """Check that a server has rows with these names and fields, or has refused with this text."""
     if isinstance(expected, str):
         assert re.search(expected, servers.refusal), servers.refusal
+        assert "the state machine raised" not in servers.refusal
         return
     assert "" == servers.refusal
     rows = await servers.running[at].rows()
@@ -239,6 +241,49 @@ async def test_rolled_back(nursery, autojump_clock, kind, name):
     await servers.stop("a")
     await servers.start(edit.old, "a")
     await check(servers, "a", ["a", "b"], edit.back or edit.stored)
+
+
+def refuse_port(one: Any, *_: Any) -> None:
+    with_input_check(one)
+
+
+def change_port(one: Any) -> None:
+    object.__setattr__(one, "port", 2)
+
+
+def with_post_init(method: Any) -> Any:
+    fields = [("name", str), ("port", int, 80)]
+    return dataclasses.make_dataclass(
+        "Row", fields, namespace={"__post_init__": method}, frozen=True
+    )
+
+
+def with_options(**options: Any) -> Any:
+    fields = {"name": attrs.field(type=str), "port": attrs.field(type=int, default=80, **options)}
+    return attrs.make_class("Row", fields, frozen=True)
+
+
+STRICTER_ROWS = {
+    "a check in __post_init__": with_post_init(refuse_port),
+    "a change in __post_init__": with_post_init(change_port),
+    "a validator": with_options(validator=refuse_port),
+    "a converter": with_options(converter=lambda port: max(port, 2)),
+}
+
+
+@both
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.parametrize("stricter", STRICTER_ROWS.values(), ids=STRICTER_ROWS)
+async def test_a_stricter_class_leaves_stored_values_alone(
+    nursery, autojump_clock, caplog, kind, stricter, end
+):
+    """Its constructor would refuse or change the port 1, in the snapshot and in the log."""
+    servers, edit = Servers(nursery, kind, "a"), Edit(BASE, Release(stricter), P, P)
+    await restart_with_edit(servers, edit, getattr(servers, end), P)
+    await servers.stop("a")
+    await servers.start(edit.new, "a")
+    await check(servers, "a", ["a"], P)
+    assert "could not save" not in caplog.text
 
 
 edited_commands = pytest.mark.parametrize("prepare", [with_input_check, with_other_effect])
@@ -345,6 +390,23 @@ def test_a_new_field_cannot_get_two_defaults():
     with pytest.raises(MachineTooOld, match="older values of `limit` the default 1"):
         Replicated(counter(total=0, limit=2)()).apply(
             log(first.encode_schema(), second.encode_schema())
+        )
+
+
+def test_a_renamed_argument_in_the_log_needs_the_former_release():
+    """The remedy for a field, `@former_fields`, does not apply to the arguments of a method."""
+
+    @attrs.define
+    class Renamed:
+        total: int = 0
+
+        @command
+        def add(self, amount: int = 1) -> None: ...
+
+    old = Replicated(counter(total=0)())
+    with pytest.raises(MachineTooOld, match=r"argument `number` = 5.*run the release that has it"):
+        Replicated(Renamed()).apply(
+            log(old.encode_call((), command_of(type(old.state).add), [5], {}))
         )
 
 

@@ -87,3 +87,21 @@ def replay_waits_for_a_leader(patch):
         return record and evolve(record, digests=record.digests[:1])
 
     patch.setattr(server, "load_record", sabotaged)
+
+
+@broken(
+    Named("tests/compatibility/test_edits.py::test_a_stricter_class_leaves_stored_values_alone")
+)
+def constructor_changes_stored_values(patch):
+    """What a new converter or `__post_init__` makes of a stored value replaces that value."""
+    patch.setattr("quorum.objects.stored_records._has_value", lambda *_: True)
+
+
+@broken(
+    Named(
+        "tests/quorum/calls/test_releases.py::test_the_only_server_migrates_before_its_block_begins"
+    )
+)
+def calls_before_the_migration(patch):
+    """The only server answers from the unconverted state for half a second."""
+    patch.setattr("quorum.calls.releases._migrates_alone", lambda *_: False)

@@ -40,7 +40,7 @@ class StrictConverter(Converter):
     """Converts no type into another. With `validate`, it runs the validators of attrs classes."""
 
     def __init__(self, *, validate: bool) -> None:
-        super().__init__()
+        super().__init__(validate=validate)
         self.register_structure_hook(bool, self._typed_scalar)
         self.register_structure_hook_factory(_is_array, _array_hook)
         self.register_structure_hook_factory(_is_mapping, _mapping_hook)

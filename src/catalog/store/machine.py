@@ -9,14 +9,14 @@ from typing import Any, Final
 from catalog.rpc.codec import MESSAGE_BYTES_MAX, dumps
 from catalog.store.command import Applied, Command
 from catalog.store.restore import PENDING_RESTORE
-from catalog.store.snapshot import HEADER
+from catalog.store.snapshot import HEADER, UnsupportedSnapshot
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
 from quorum.machine.command_code import checksum_of_code
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
-from quorum.objects.active_schema import ActiveSchema, release_of
+from quorum.objects.active_schema import ActiveSchema, release_of, stopped_by_data
 
 WINDOW_MAX: Final = 1024  # part of the replicated behaviour: it must not change
 """The number of commands that one agent or client may have under way; further ones wait."""
@@ -99,8 +99,11 @@ class StoreMachine(StateMachine):
         self._db.restore(snapshot)
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """See `ReplicatedStore.restore_chunks`."""
-        return Context().run(self._db.restore_chunks, chunks)
+        """See `ReplicatedStore.restore_chunks`; raise `MachineTooOld` if it needs other code."""
+        try:
+            return Context().run(self._db.restore_chunks, chunks)
+        except UnsupportedSnapshot as error:
+            raise stopped_by_data(str(error)) from None
 
     def is_loading(self) -> bool:
         """Return true while the chunks of a backup arrive."""

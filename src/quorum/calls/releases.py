@@ -36,6 +36,9 @@ FOUNDERS_SECONDS: Final = 0.5
 WAIT_SECONDS: Final = 2.0
 """How long a call that needs a newer release waits, in case the leader is about to activate it."""
 
+OWN_ELECTION_SECONDS: Final = 30.0
+"""How long the only server of a cluster delays its start until it leads, and so can migrate."""
+
 POLL_SECONDS: Final = 0.02
 """Seconds between two checks during these waits."""
 
@@ -112,25 +115,48 @@ async def encode_call(
     return machine.encode_call(*call)
 
 
-async def activate_release(server: Server, machine: Replicated[Any]) -> None:
+def _migrates_alone(server: Server, machine: Replicated[Any]) -> bool:
+    """Return whether stored values need a migration, and there is no other server to wait for."""
+    is_due = machine.active < machine.version and not machine.is_new
+    return is_due and tuple(server.statistics().members.everyone) == (server.id,)
+
+
+async def activate_release(
+    server: Server,
+    machine: Replicated[Any],
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
     """As the leader, activate this release when all servers run it; until cancelled.
 
     A migration that has failed is not repeated, because each rehearsal pauses the writes.
+
+    The only server of a cluster migrates before this task counts as started. So the application
+    never finds the state unconverted, and makes no write that the migration would then overwrite.
     """
     has_failed = False
+    if _migrates_alone(server, machine):
+        with suppress(QuorumError), trio.move_on_after(OWN_ELECTION_SECONDS):
+            await server.wait_leader()
+        has_failed = await _try_to_activate(server, machine, migrate=True)
+    task_status.started()
     while True:
         is_awaited = _awaits_founding(server, machine) and not has_failed
         await trio.sleep(POLL_SECONDS if is_awaited else RELEASE_SECONDS)
-        if not server.is_leader or machine.is_active:
-            continue
-        try:
-            await _attempt(server, machine, migrate=not has_failed)
-        except CommandFailed as error:
-            has_failed = True
-            text = "the cluster keeps its version, because a migration has failed: %(error)s"
-            log_event(ERROR, "migration_failed", text, error=str(error))
-        except (QuorumError, ValueError):  # ValueError: the schema is too large for a command
-            await trio.sleep(RELEASE_SECONDS)
+        if server.is_leader and not machine.is_active:
+            has_failed |= await _try_to_activate(server, machine, migrate=not has_failed)
+
+
+async def _try_to_activate(server: Server, machine: Replicated[Any], *, migrate: bool) -> bool:
+    """Make one attempt, and return True if a migration has failed in it."""
+    try:
+        await _attempt(server, machine, migrate=migrate)
+    except CommandFailed as error:
+        text = "the cluster keeps its version, because a migration has failed: %(error)s"
+        log_event(ERROR, "migration_failed", text, error=str(error))
+        return True
+    except (QuorumError, ValueError):  # ValueError: the schema is too large for a command
+        await trio.sleep(RELEASE_SECONDS)
+    return False
 
 
 async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -> None:

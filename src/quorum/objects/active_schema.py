@@ -42,6 +42,12 @@ UNTIL_ALL: Final = (
 )
 """The advice for a call that uses something new."""
 
+RUN_FORMER_RELEASE: Final = (
+    "run the release that has it once, and stop that cleanly, so that the server saves its state "
+    "and needs the call no more. If the call is still being made, stop making it first"
+)
+"""The advice for a call in the log that this release cannot apply."""
+
 
 def result_key(command: str) -> str:
     """Return the key of the schema of a command's result."""
@@ -73,7 +79,10 @@ def needed_by_data(error: Untranslatable, where: str) -> str:
     """Return why this release cannot read some stored data, and what the user can do."""
     if error.is_absent:
         return f"{where} has {error}: give that field a default that is the same each time"
-    remedy = "run a release whose type has that value"
+    remedy = (
+        "give it its former type again. To convert the stored values, add a field with the new "
+        'type, and fill that as the guide "Changing your class" shows'
+    )
     if name := error.field:
         remedy = (
             f"put the field back, or decorate its class with `@former_fields({name}='new_name')` "

@@ -38,7 +38,7 @@ from typing import (
 import cbor2
 from cattrs import StructureHandlerNotFoundError
 from cattrs.cols import mapping_structure_factory, mapping_unstructure_factory
-from cattrs.errors import CattrsError
+from cattrs.errors import CattrsError, ForbiddenExtraKeysError
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
@@ -57,9 +57,12 @@ from quorum.objects.records import (
     field_hint,
     field_hints,
     frozen_without_init,
+    has_overrides,
     implied_hints,
     meaning_of,
+    only_stores_fields,
 )
+from quorum.objects.stored_records import record_maker
 from quorum.objects.tuples import UntypedTuple
 from quorum.objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
@@ -92,7 +95,9 @@ def from_other_release() -> Iterator[None]:
 class Converter(Cbor2Converter):
     """Converts all supported types. A subclass may make records in another way, or check more."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, validate: bool = False) -> None:
+        """With `validate`, the code of a record's class may refuse or change its fields."""
+        self._validate = validate
         super().__init__(
             detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
         )
@@ -150,9 +155,8 @@ class Converter(Cbor2Converter):
 
     def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
         """Read what `gen_unstructure_attrs_fromdict` writes, and refuse unknown fields."""
-        late = {
-            name: self._field_hooks(cl, name) for name in frozen_without_init(get_origin(cl) or cl)
-        }
+        origin = get_origin(cl) or cl
+        late = {name: self._field_hooks(cl, name) for name in frozen_without_init(origin)}
         read = make_dict_structure_fn(
             cl,
             self,
@@ -161,6 +165,8 @@ class Converter(Cbor2Converter):
             _cattrs_include_init_false=not late,
             **self._overrides(cl),
         )
+        if not (self._validate or only_stores_fields(origin) or has_overrides(origin)):
+            return self._stored_record_hook(cl)  # `read` has shown that its types are supported
 
         def read_frozen(plain: Mapping[str, Any], kind: Any) -> T:
             record = read({name: plain[name] for name in plain if name not in late}, kind)
@@ -169,6 +175,19 @@ class Converter(Cbor2Converter):
             return record
 
         return read_frozen if late else read
+
+    def _stored_record_hook(self, annotation: Any) -> Callable[[Mapping[str, Any], Any], Any]:
+        """Return the hook for a class that runs code of its own; see `stored_records`."""
+        kind = get_origin(annotation) or annotation
+        hooks = {name: self._field_hooks(annotation, name) for name in field_names(kind) or ()}
+        make = record_maker(kind)
+
+        def read(plain: Mapping[str, Any], _: Any) -> Any:
+            if unknown := plain.keys() - hooks.keys():
+                raise ForbiddenExtraKeysError("", kind, unknown)
+            return make({name: hooks[name].typed(value) for name, value in plain.items()})
+
+        return read
 
     def _overrides(self, annotation: Any) -> dict[str, Any]:
         """Tell cattrs which fields to omit as local, and which have types that it would misread."""

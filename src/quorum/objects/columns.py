@@ -22,7 +22,6 @@ classes is enough. All other columns are decoded again and compared.
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -55,9 +54,9 @@ from quorum.objects.records import (
     field_hints,
     filled,
     has_overrides,
-    is_frozen,
     only_stores_fields,
 )
+from quorum.objects.stored_records import record_maker
 from quorum.objects.tuples import loads_with_tuples
 
 Column: TypeAlias = list[Any]
@@ -98,25 +97,16 @@ class Columns:
         return self._layout.unpack(column, 1)[0]
 
     def maker(self, annotation: Any) -> Make:
-        """Return the function that makes records as the converter does: by calling their class."""
+        """Return the function that makes records as the converter does; see `stored_records`."""
         kind = get_origin(annotation) or annotation
-        fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
-        names = field_names(kind) or ()
-        keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
         parameters = inspect.signature(kind).parameters.values()
-        positional = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
-        assign: Any = object.__setattr__ if is_frozen(kind) else setattr
-
-        def make(*values: Any) -> Any:
-            pairs = list(zip(names, values, strict=True))
-            record = kind(**{keywords[name]: value for name, value in pairs if name in keywords})
-            for name, value in pairs:
-                if name not in keywords:
-                    assign(record, name, value)
-            return record
-
-        call = kind if positional == list(map(keywords.get, names)) else make
-        return lambda columns: list(map(call, *columns))
+        is_positional = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
+        if is_positional and only_stores_fields(kind):
+            return lambda columns: list(map(kind, *columns))
+        names, make = field_names(kind) or (), record_maker(kind)
+        return lambda columns: [
+            make(dict(zip(names, values, strict=True))) for values in zip(*columns, strict=True)
+        ]
 
     def _new_layout(self, kind: Any, level: int, *, verify: bool) -> _Layout:
         form, depth_max = Form(kind, self._converter), DEPTH_MAX - level if verify else None

@@ -43,6 +43,7 @@ from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
 from quorum.objects.active_schema import (
     PARSED_MAX,
+    RUN_FORMER_RELEASE,
     STATE,
     UNTIL_ALL,
     ActiveSchema,
@@ -416,11 +417,14 @@ class Replicated(StateMachine, Generic[S]):
                 return found, found.command.arguments(plain)
             why = (
                 f"entry {index} asks for {name!r}, which {type(self.state).__name__} does not "
-                f"have: run a release that has it, or give a renamed method its old name with "
+                f"have: {RUN_FORMER_RELEASE}. A renamed method can also keep its old name with "
                 f"`@command(name={name!r})`"
             )
         except Untranslatable as error:
-            why = needed_by_data(error, f"the call of {name!r} in entry {index}")
+            call = f"the call of {name!r} in entry {index}"
+            why = needed_by_data(error, call)
+            if error.place == f".{error.field}" and not error.is_absent:
+                why = f"{call} has the argument {error}, which it now lacks: {RUN_FORMER_RELEASE}"
         except Exception as error:  # noqa: BLE001 - reported as MachineTooOld
             raise_if_local(error)
             why = (

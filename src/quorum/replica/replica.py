@@ -416,7 +416,7 @@ async def open_replica(
     ):
         session = LocalClient(server, machine, random or Random(), claims, bytes_max)
         nursery.start_soon(session.keep_watches_current)
-        nursery.start_soon(activate_release, server, machine)
+        await nursery.start(activate_release, server, machine)
         machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))

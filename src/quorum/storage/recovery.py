@@ -173,9 +173,15 @@ def _read_opening(segment: Segment, recovery: Recovery) -> tuple[Record, Opening
 
 def _check_owner(segment: Segment, opening: Opening, *, node: NodeId, cluster: str) -> None:
     if (opening.node, opening.cluster) != (node, cluster):
+        remedy = "correct the directory or the name"
+        if opening.node == node:
+            remedy += (
+                f". A replicated class gives its name to the cluster, so if you have renamed the "
+                f"class, keep the cluster's name with the setting `cluster={opening.cluster!r}`"
+            )
         raise WrongDirectory(
             f"{segment.name} belongs to server {opening.node!r} of cluster {opening.cluster!r}, "
-            f"not to {node!r} of {cluster!r}: correct the directory or the name"
+            f"not to {node!r} of {cluster!r}: {remedy}"
         )
 
 

@@ -560,6 +560,21 @@ async def test_the_version_rises_with_the_last_server(cluster, autojump_clock):
     assert [1, -1] == await ann.read(lambda it: it.migrated)
 
 
+@pytest.mark.parametrize(("release", "names"), [(Corrected, ["corrected"]), (Strict, ["a", "a"])])
+async def test_the_only_server_migrates_before_its_block_begins(autojump_clock, release, names):
+    """So its first calls find the converted state. After a failed migration it starts as it was."""
+    storage = MemoryStorage(members=Members(voters=("ann",)))
+
+    def serve(state):
+        return open_replica("ann", state, storage=storage, links=MemoryNetwork().link("ann"))
+
+    async with serve(Old()) as ann:
+        for _ in range(2):
+            await ann.do(Old.add, Job("a"))
+    async with serve(release()) as ann:
+        assert names == ann.peek(lambda it: [job.name for job in it.jobs])
+
+
 async def test_a_failed_migration_is_logged_and_not_repeated(cluster, autojump_clock, caplog):
     """Each rehearsal pauses the writes."""
     await cluster.replicas["ann"].do(Old.add, Job("first"))

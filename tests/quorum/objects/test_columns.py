@@ -230,7 +230,7 @@ def test_one_value_that_would_change_is_refused_among_many(change):
 
 @dataclasses.dataclass
 class Doubled:
-    """Would be doubled again at each restart."""
+    """Changes its field whenever an object is made."""
 
     size: int
 
@@ -278,14 +278,35 @@ class Converted:
     size: int = attrs.field(converter=lambda size: 2 * size)
 
 
-@pytest.mark.parametrize("kind", [Doubled, Handwritten, Assigned, WithProperty, Converted])
-def test_a_class_that_runs_its_own_code_is_read_back(kind):
-    """A look at the classes of its fields would find nothing."""
-    columns = Columns(GenericAlias(list, kind))
+@dataclasses.dataclass
+class Sorted:
+    """Changes a list in place."""
 
-    assert [kind(0)] == through(columns, [kind(0)])
+    sizes: list[int]
+
+    def __post_init__(self) -> None:
+        self.sizes.sort()
+
+
+@pytest.mark.parametrize("kind", [Doubled, Handwritten, Assigned, Converted])
+def test_a_constructor_changes_no_stored_value(kind):
+    """That holds for columns, and for the rows that a release with other fields reads."""
+    assert [kind(1)] == through(Columns(GenericAlias(list, kind)), [kind(1)])
+    assert kind(1) == Form(kind).arrives(kind(1))
+
+
+def test_a_constructor_changes_no_stored_list_in_place():
+    """The list was stored before the class began to sort it."""
+    assert [2, 1] == Form(Sorted).typed({"sizes": [2, 1]}).sizes
+
+
+def test_a_class_that_runs_its_own_code_is_read_back():
+    """A look at the classes of its fields would find nothing."""
+    columns = Columns(list[WithProperty])
+
+    assert [WithProperty(0)] == through(columns, [WithProperty(0)])
     with pytest.raises(ValueError, match="unchanged"):
-        columns.pack([kind(1)])
+        columns.pack([WithProperty(1)])
 
 
 def test_a_simple_class_is_not_read_back(monkeypatch):

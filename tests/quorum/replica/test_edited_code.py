@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import define, field
+from attrs import define, field, make_class
 
 from quorum import MachineFailed, Members, Unavailable, command
 from quorum.health import NOT_COMPARED, check
@@ -191,6 +191,27 @@ async def test_a_cancelled_leader_hands_over_before_it_stops(autojump_clock):
         assert any(server.is_leader for server in servers.servers.values())
         assert (await servers.storages[leader].load()).mark.index > len(NAMES)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_state_that_cannot_be_saved_says_how_to_go_on(autojump_clock, caplog):
+    """A command has stored a value that its annotation forbids, so the annotation is edited."""
+
+    def with_length(annotation):
+        def add(self, name: str) -> None:
+            self.names.append(len(name))
+
+        body = {"add": command(add), "__annotations__": {"names": annotation}}
+        return make_class("Users", {"names": field(factory=list)}, class_body=body)
+
+    async with written("a", []) as servers:
+        await servers.end(kill=False)
+        await servers.run(with_length(list[str]))
+        await servers.add("a", "eva")
+        await servers.end(kill=False)
+        assert "correct only the annotation" in caplog.text
+        await servers.run(with_length(list[str | int]))
+        await servers.end(kill=False)
+        assert 1 == caplog.text.count("could not save its state")
 
 
 # A crash.

@@ -100,10 +100,12 @@ async def test_a_foreign_directory_is_refused(tmp_path: Path, node: str, cluster
     await storage.close()
     before = RealDisk().names(tmp_path)
     stranger = JournalStorage(tmp_path, node=node, cluster=cluster)
-    with pytest.raises(WrongDirectory, match="belongs to server 'n1' of cluster 'test'"):
+    with pytest.raises(WrongDirectory, match="belongs to server 'n1' of cluster 'test'") as raised:
         await stranger.load()
     await stranger.close()
 
+    is_renamed = node == "n1"
+    assert is_renamed == ("`cluster='test'`" in str(raised.value))
     assert before == RealDisk().names(tmp_path)
 
 
