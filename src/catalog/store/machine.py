@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextvars import Context
 from typing import Any, Final
 
+from catalog.errors import ProtocolError
 from catalog.rpc.codec import MESSAGE_BYTES_MAX, dumps
 from catalog.store.command import Applied, Command
 from catalog.store.restore import PENDING_RESTORE
-from catalog.store.snapshot import HEADER, UnsupportedSnapshot
+from catalog.store.snapshot import HEADER
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
@@ -102,8 +103,9 @@ class StoreMachine(StateMachine):
         """See `ReplicatedStore.restore_chunks`; raise `MachineTooOld` if it needs other code."""
         try:
             return Context().run(self._db.restore_chunks, chunks)
-        except UnsupportedSnapshot as error:
-            raise stopped_by_data(str(error)) from None
+        except ProtocolError as error:
+            raise_if_local(error)
+            raise stopped_by_data(f"this release cannot read the stored tables: {error}") from error
 
     def is_loading(self) -> bool:
         """Return true while the chunks of a backup arrive."""

@@ -240,7 +240,7 @@ class Converter(Cbor2Converter):
 
     def _dict_hooks(self, kind: Any) -> Hooks:
         key, value = get_args(kind) or (Any, Any)
-        ordinary = GenericAlias(dict, (key, value))
+        ordinary: Any = GenericAlias(dict, (key, value))
         write: Any = _plain_dict if _has_unhashable_keys(ordinary) else mapping_unstructure_factory
         read = mapping_structure_factory(ordinary, self, detailed_validation=False)
         items = Hooks(write(ordinary, self), lambda plain: read(plain, ordinary))

@@ -11,6 +11,7 @@ servers.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -58,7 +59,7 @@ OFFLOADED_COST_MIN: Final = 0.2
 """The least cost, in seconds, of a digest outside the event loop. A fork slows the parent too."""
 
 QUICK_SECONDS_MAX: Final = 0.01
-"""If the last digest took longer than this, `take_if_quick` takes none, so no answer is delayed."""
+"""If the last two digests took longer than this, `take_if_quick` takes none, to delay no answer."""
 
 _NOOP: Final = bytes([Kind.NOOP])
 
@@ -102,7 +103,9 @@ class DigestTaker:
         """When the last digest ended, on trio's clock; infinite while one is running."""
         self._cost = 0.0
         """Seconds that a digest takes."""
-        self._inline_cost = 0.0
+        self._inline_costs = deque([0.0, 0.0], maxlen=2)
+        """Seconds of the last two digests in the event loop. The smaller one counts, because one
+        may have included a garbage collection, or the first use of a class by the encoder."""
         self._last_error = ""
 
     def applied(self, entries: Entries, results: Sequence[Any]) -> None:
@@ -133,13 +136,13 @@ class DigestTaker:
     def take_if_quick(self) -> tuple[Digest, int] | None:
         """Return a digest and the size of the hashed bytes, unless the state is large or slow."""
         try:
-            if self._inline_cost > QUICK_SECONDS_MAX or self._machine.is_large():
+            if min(self._inline_costs) > QUICK_SECONDS_MAX or self._machine.is_large():
                 return None
             began = thread_time()
             data = self._read()
         except Exception:  # noqa: BLE001 - `take` meets the same error, and logs it
             return None
-        self._inline_cost = thread_time() - began
+        self._inline_costs.append(thread_time() - began)
         if not isinstance(data, bytes):
             return None
         return evolve(self.position(), state=_hash(data), format=self.encoding()), len(data)
@@ -215,10 +218,8 @@ class DigestTaker:
                 nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
             elif isinstance(data := self._read(), bytes):
                 self._report(digest, _hash(data))
-                # One slow digest may be due to a garbage collection, so the faster of the last two
-                # counts.
-                cost = thread_time() - cpu_began
-                self._cost, self._inline_cost = min(cost, self._inline_cost), cost
+                self._inline_costs.append(thread_time() - cpu_began)
+                self._cost = min(self._inline_costs)
             else:
                 nursery.start_soon(self._finish, digest, partial(_hash, _cancellable(data)), began)
         except Exception as error:  # noqa: BLE001 - the machine may raise anything

@@ -9,9 +9,11 @@ import pytest
 import trio
 from attrs import define, field, make_class
 
-from quorum import MachineFailed, Members, Unavailable, command
+from quorum import MachineFailed, Members, Replicated, Unavailable, command
 from quorum.health import NOT_COMPARED, check
 from quorum.testing import Cluster
+from quorum.trio.digest_taker import DigestTaker
+from quorum.trio.machine_host import MachineHost
 from quorum.trio.server import handing_over, simulate_crash
 
 NAMES = ["al", "eva", "bo"]
@@ -246,6 +248,18 @@ async def test_a_harmless_edit_starts_after_a_crash(autojump_clock):
         await servers.end(kill=True)
         await servers.run(HARMLESS)
         assert NAMES == await servers.names("a")
+
+
+async def test_answers_wait_for_digests_only_while_they_are_quick(monkeypatch):
+    """One slow digest may be a garbage collection, but two in a row show that the state is slow."""
+    seconds = [1.0, 0.0, 1.0, 1.0]
+    readings = (reading for each in seconds for reading in (0.0, each))
+    monkeypatch.setattr("quorum.trio.digest_taker.thread_time", lambda: next(readings, 0.0))
+    unused: Any = None
+    digests = DigestTaker(MachineHost(Replicated(OLD())), unused, unused, every=0, is_needed=bool)
+
+    assert all(digests.take_if_quick() for _ in seconds)
+    assert digests.take_if_quick() is None
 
 
 async def test_a_large_state_gets_its_digest_when_it_is_quiet(autojump_clock, large):
