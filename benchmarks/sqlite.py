@@ -6,7 +6,10 @@ Three durable servers run on loopback. Writers on the leader's machine insert ro
 of 32 bytes and values of 1 KiB, one in each transaction. Only successful writes count. dqlite is
 measured if `dqlite-benchmark` is installed (Debian: go-dqlite). `--old` names a Python that has
 quorumkit 0.3, whose writers are tasks in the leader's process. The scan reads a table of 8 MB,
-which is larger than SQLite's cache, without a read barrier.
+which is larger than SQLite's cache, from the server's file and without a read barrier.
+
+The three do not do the same work. A transaction of quorumkit-sqlite begins with a read barrier, and
+its SQL runs in another process than the server. Release 0.3 needs no barrier for a command.
 """
 
 from __future__ import annotations
@@ -132,6 +135,8 @@ def scans(uri: str) -> float:
             "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50000) "
             "SELECT i, hex(randomblob(75)) AS text FROM n"
         )
+        # A server keeps up to 16 MB of changed pages in memory. This moves the table to its file.
+        db.execute("CREATE TABLE filler AS SELECT zeroblob(17000000)")
         durations = []
         for _ in range(15):
             began = time.perf_counter()
