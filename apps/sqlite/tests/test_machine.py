@@ -16,7 +16,7 @@ from quorum import Entries, StorageError, UnsupportedFormat
 from quorum_sqlite import machine as machine_module
 from quorum_sqlite import pages
 from quorum_sqlite.machine import PageMachine, Step
-from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, differences, patched
+from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, PageMap, differences, patched
 from quorum_sqlite.protocol import PAGE
 
 INDEXES = count(1)
@@ -92,6 +92,17 @@ def test_a_view_keeps_its_pages(tmp_path):
     machine.restore(b"".join(machine.snapshot()))
     machine.sync(3)
     assert (content(view), content(machine.view())) == ([b"a", b"", b"c"], [b"x", b"", b""])
+
+
+def test_a_view_does_not_return_what_it_has_read_ahead_of_its_own_commit(tmp_path):
+    """A cursor may go on with its scan after a commit of its connection."""
+    machine, written = opened(tmp_path), PageMap(tmp_path)
+    write(machine, b"", b"1", {1: b"old"})
+    view = machine.view()
+    view.read_ahead(range(3))
+    written[1] = b"new"
+    view.advance(written, b"2", 3)
+    assert content(view) == [b"", b"new", b""]
 
 
 def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_path, monkeypatch):

@@ -138,6 +138,8 @@ class PageFile:
 
     def read(self, number: int) -> bytes:
         """Return the present content of a page, or `DAMAGED`."""
+        if number in self.recent:
+            return self.recent[number]
         return self.read_many(range(number, number + 1))[0]
 
     def read_many(self, numbers: range) -> list[bytes]:
@@ -167,8 +169,10 @@ class PageFile:
 
     def change(self, number: int, page: bytes) -> None:
         """Replace a page. Each view gets the old one first."""
-        for view in self.views:
-            view.keep(number)
+        if views := [view for view in self.views if view.reads_from_file(number)]:
+            old = self.read(number)
+            for view in views:
+                view.keep(number, old)
         self.recent[number] = page
         (self.damaged.add if page == DAMAGED else self.damaged.discard)(number)
 
@@ -205,12 +209,16 @@ class View:
         self._file = file
         self._kept = PageMap(file.path.parent)
         self._overlays: list[PageMap] = []
+        self._ahead: dict[range, list[bytes]] = {}
         file.views.add(self)
 
-    def keep(self, number: int) -> None:
+    def reads_from_file(self, number: int) -> bool:
+        """Return whether this view would notice a change of this page in the file."""
+        return number < self.count_in_file and number not in self._kept
+
+    def keep(self, number: int, page: bytes) -> None:
         """Save a page that is about to change."""
-        if number < self.count_in_file and number not in self._kept:
-            self._kept[number] = self._file.read(number)
+        self._kept[number] = page
 
     def advance(self, pages: PageMap, state_id: bytes, count: int) -> None:
         """Include a transaction."""
@@ -220,6 +228,7 @@ class View:
                     self._kept[number] = overlay[number]
             self._overlays.clear()
         self._overlays.append(pages)
+        self._ahead.clear()
         self.state_id, self.count = state_id, count
 
     def read(self, number: int) -> bytes:
@@ -231,8 +240,14 @@ class View:
             return self._kept[number]
         return self._file.read(number) if number < self.count_in_file else ZEROS
 
+    def read_ahead(self, numbers: range) -> None:
+        """Read the pages now that the next call of `read_many` will probably ask for."""
+        self._ahead = {numbers: self.read_many(numbers)}
+
     def read_many(self, numbers: range) -> list[bytes]:
         """Return consecutive pages."""
+        if numbers in self._ahead:
+            return self._ahead.pop(numbers)
         if self._overlays or numbers.stop > self.count_in_file:
             return [self.read(number) for number in numbers]
         kept, pages = self._kept, zip(numbers, self._file.read_many(numbers), strict=True)

@@ -6,6 +6,7 @@ import socket
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import islice
 from struct import pack
 from threading import Event
 from time import monotonic, sleep
@@ -39,6 +40,9 @@ WAITING_SECONDS: Final = 0.25
 
 LIKELY_PAGES_MAX: Final = 8
 """A transaction gets so many of the pages that its connection has last asked for at its start."""
+
+SCAN_PAGES_MIN: Final = 8
+"""After a reply with so many consecutive pages, the server reads ahead."""
 
 # Fields in the first page; see https://sqlite.org/fileformat2.html#the_database_header.
 _PAGE_SIZE: Final = slice(16, 18)
@@ -100,7 +104,8 @@ class Session:
         try:
             match kind:
                 case Request.READ:
-                    return self._reply(pages=self._read(number))
+                    self._reply(pages=self._read(number))
+                    return self._read_ahead()
                 case Request.UPGRADE:
                     self._upgrade()
                 case Request.SYNC:
@@ -153,10 +158,19 @@ class Session:
             view = self._machine.view()
         is_cache_valid = view.state_id == self._cached_id
         with self._machine.lock:
-            numbers = {0} if is_cache_valid else {0, *self._likely}
+            numbers = {0} if is_cache_valid else self._likely_pages()
             pages = {number: view.read(number) for number in numbers if number < view.count}
         self._view, self._cached_id = view, view.state_id
         self._reply(pages=_undamaged(pages), is_cache_valid=is_cache_valid)
+
+    def _likely_pages(self) -> set[int]:
+        """Guess what SQLite will read. A request costs far more than a page that is not needed.
+
+        A writer often needs the pages that the previous writer has changed, such as the last page
+        of a table.
+        """
+        previous = self._depends_on.transactions[-1].pages if self._depends_on else ()
+        return {0, *self._likely, *islice(previous, LIKELY_PAGES_MAX)}
 
     def _valid_view(self) -> View:
         if self._view is None:
@@ -165,10 +179,8 @@ class Session:
 
     def _read(self, number: int) -> dict[int, bytes]:
         """Return a page. In a scan, return more and more of the following ones with it."""
-        view, last = self._valid_view(), self._last_read
-        is_scan = last.start < number <= last.stop + len(last)
-        size = min(PAGES_MAX, 2 * len(last), view.count - number) if is_scan else 1
-        self._last_read = numbers = range(number, number + max(1, size))
+        view = self._valid_view()
+        self._last_read = numbers = self._range_from(number, view)
         if len(numbers) <= 2 and number not in self._likely:
             self._likely.append(number)
         deadline = monotonic() + REPAIR_SECONDS_MAX
@@ -185,6 +197,19 @@ class Session:
                     "supplied it yet. Repeat the transaction."
                 )
             sleep(WAITING_SECONDS)
+
+    def _range_from(self, number: int, view: View) -> range:
+        last = self._last_read
+        is_scan = last.start < number <= last.stop + len(last)
+        size = min(PAGES_MAX, 2 * len(last), view.count - number) if is_scan else 1
+        return range(number, number + max(1, size))
+
+    def _read_ahead(self) -> None:
+        """In a long scan, read and check the next pages while SQLite works on the last ones."""
+        view, last = self._valid_view(), self._last_read
+        if len(last) >= SCAN_PAGES_MIN and last.stop < view.count:
+            with self._machine.lock, suppress(OSError):  # the request for them reports the error
+                view.read_ahead(self._range_from(last.stop, view))
 
     # Writing.
 

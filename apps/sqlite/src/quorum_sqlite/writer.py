@@ -2,7 +2,8 @@
 
 Any server runs its own transactions. A writer waits until its server is first in the replicated
 queue. It starts from the pages that earlier local writers have sent, although those are not yet
-committed. All who commit while an entry is under way share the next one (group commit).
+committed. All who commit while an entry is under way share the next one (group commit). An entry
+costs far more than a small transaction, so it also waits briefly while more writers stand in line.
 """
 
 from __future__ import annotations
@@ -25,6 +26,9 @@ from quorum_sqlite.protocol import PAGES_MAX, Conflict
 
 PART_PAGES_MAX: Final = 128
 """A larger write is sent in several entries."""
+
+GATHER_SHARE: Final = 0.01
+"""An entry waits for more writers for at most this share of the silence timeout: 10 ms in a LAN."""
 
 log = logging.getLogger("quorum.sqlite")
 
@@ -54,6 +58,8 @@ class Batch:
 
     base: bytes
     """The ID of the state on which the first transaction has begun."""
+    opened_at: float
+    """When the first transaction was added."""
     transactions: list[Transaction] = field(factory=list)
     numbers: list[int] | None = None
     """The changed pages. Once they are set, the batch is being sent, and takes no transactions."""
@@ -144,7 +150,8 @@ class Writer:
                 )
             self.check_newest(view)
             if not self._batches or self._batches[-1].numbers is not None:
-                self._batches.append(Batch(base=view.state_id))
+                self._batches.append(Batch(base=view.state_id, opened_at=monotonic()))
+                self._lock.notify()
             batch = self._batches[-1]
             batch.transactions.append(Transaction(pages, os.urandom(12), count, changes_schema))
             self.end_turn(turn)
@@ -168,7 +175,8 @@ class Writer:
             self._turn = self._waiting.popleft()
             self._turn.active_at = monotonic()
             self._turn.granted.set()
-        if batches or (self._waiting and state.queue != [self._name]) or len(state.queue) > 1:
+        is_due = batches and not self._has_backlog()
+        if is_due or (self._waiting and state.queue != [self._name]) or len(state.queue) > 1:
             self._lock.notify()
 
     def _may_begin(self) -> bool:
@@ -177,6 +185,13 @@ class Writer:
         # A connection caches the schema under a counter, so it must not see one that may be lost.
         is_schema_unsure = any(batch.transactions[-1].changes_schema for batch in self._batches)
         return self._turn is None and is_ours and not is_schema_unsure
+
+    def _has_backlog(self) -> bool:
+        """Return whether one transaction writes, and more wait.
+
+        An entry does not wait for the last writer, who can work while the entry is under way.
+        """
+        return self._turn is not None and bool(self._waiting)
 
     # The way into the log.
 
@@ -189,6 +204,9 @@ class Writer:
         while True:
             with self._lock:
                 self._end_idle_turn()
+                if (seconds := self._seconds_to_gather()) > 0:
+                    self._lock.wait(seconds)
+                    continue
                 steps = [*self._repair_steps(), *self._write_steps()]
                 steps += self._queue_steps()
                 if not steps:
@@ -196,6 +214,12 @@ class Writer:
                     continue
             if propose(cbor2.dumps([self._name, steps])):
                 self.progress_at = monotonic()
+
+    def _seconds_to_gather(self) -> float:
+        """Return how much longer the next entry waits for more transactions."""
+        if not self._has_backlog() or not self._batches or self._batches[0].numbers is not None:
+            return 0
+        return self._batches[0].opened_at + GATHER_SHARE * self._silence_timeout - monotonic()
 
     def _end_idle_turn(self) -> None:
         is_wanted = self._waiting or set(self.machine.state.queue) - {self._name}
