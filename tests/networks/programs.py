@@ -44,6 +44,29 @@ def agent(name, bind, *join):
         signal.pause()
 
 
+def named_agent(name, role):
+    """Run an agent that advertises its name, and print where its registry has the service."""
+    from catalog import AgentConfig, CatalogError, Service  # noqa: PLC0415
+    from catalog.blocking import open_catalog  # noqa: PLC0415
+
+    config = AgentConfig(
+        name,
+        bind="0.0.0.0:8300",
+        advertise=f"{name}.shop:8300",
+        join=["ann.shop:8300", "bob.shop:8300"],
+        retry_join=90,
+        server=role == "server",
+        bootstrap_expect=3 if role == "server" else 0,
+        data_dir="data",
+    )
+    with open_catalog(config) as registry:
+        while True:
+            with suppress(CatalogError):
+                registry.register(Service("web", port=80))
+                print("web is at", sorted(one.address for one in registry.lookup("web").instances))
+            time.sleep(0.5)
+
+
 def registry_client(address):
     """Ask an agent who leads."""
     from catalog.blocking import connect_node  # noqa: PLC0415

@@ -169,6 +169,21 @@ def test_the_registry_works_while_the_first_name_server_is_silent(site):
 
 
 @isolated
+def test_the_registry_follows_its_names_to_new_addresses(site):
+    """One agent's name means loopback to itself, and DNS never learns that of the client agent."""
+    hosts = [*site.servers, site.client]
+    (hosts[0].folder / "hosts").write_text("127.0.0.1 localhost\n127.0.1.1 ann.shop\n")
+    for one in hosts:
+        one.python(PROGRAMS, "named_agent", one.name, "client" if one is site.client else "server")
+    expect(f"web is at {sorted(one.ip for one in hosts)}", *hosts)
+
+    for number, one in enumerate(hosts, 21):
+        one.move(number)
+    site.update_names()
+    expect(f"web is at {sorted(one.ip for one in hosts)}", *hosts)
+
+
+@isolated
 def test_raft_works_while_the_first_name_server_is_silent(site):
     """Each lookup takes longer than a connection may take, and longer than the client's timeout."""
     site.silence_first_name_server()

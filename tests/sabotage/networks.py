@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from catalog.rpc.connections import Connection
+from catalog.rpc.connections import Connection, SocketConnections
 from quorum import settings
 from quorumkit.dialler import policy
 from quorumkit.waiting_room import WaitingRoom
+from rumor.core import updates
 from tests.sabotage.rows import Named, broken
 
 DIALLER = "tests/quorumkit/test_dialler.py::test_"
 BEHIND = "tests/catalog/watch/test_behind.py::test_"
+CONFLICTS = "tests/rumor/core/test_conflicts.py::test_"
 SLOW = "tests/catalog/rpc/test_unresponsive.py::test_a_slow_"
 LISTENING = "test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses"
 
@@ -46,3 +48,15 @@ def waits_stay_behind(patch):
 def slow_transfers_time_out(patch):
     """A request to an agent times out although its bytes still flow."""
     patch.setattr(Connection, "_note_progress", lambda _self: None)
+
+
+@broken(Named(f"{BEHIND}a_subscription_leaves_a_frozen_server"))
+def missed_pings_go_unnoticed(patch):
+    """A subscription stays at a frozen server until its connection ends."""
+    patch.setattr(SocketConnections, "silence", lambda *_: 0.0)
+
+
+@broken(Named(f"{CONFLICTS}a_process_that_changes_its_address_is_no_rival"))
+def any_process_moves_a_member(patch):
+    """A second process with a member's name takes that name from its living owner."""
+    patch.setattr(updates, "_has_moved", lambda held, alive: alive.incarnation > held.incarnation)

@@ -24,12 +24,16 @@ from catalog.rpc.identity import ClusterIdentity
 from quorumkit.addresses import address_list
 from quorumkit.backoff import pauses
 from quorumkit.errors import first_error
+from quorumkit.nursery import background_tasks
+from quorumkit.outage import Outage
 from quorumkit.system import require_real_threads
 
 log = logging.getLogger("catalog")
 
 RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
+RECOVERY_SECONDS: Final = 15.0
+"""Work that runs for this time has recovered. A request that gets no answer fails sooner."""
 STOP_SECONDS: Final = 5.0
 """The time for which `Background.stop` waits for its thread."""
 TOKEN_POLL_SECONDS: Final = 1.0
@@ -118,16 +122,24 @@ class AgentAccess:
 
 async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str], None]) -> None:
     """Run the work until it returns; after an error, report it, pause and start again."""
-    last = ""
+    outage = Outage()
+
+    async def log_recovery() -> None:
+        await trio.sleep(RECOVERY_SECONDS)
+        if outage.ended():
+            log.warning("trying again has worked: no error for %g s", RECOVERY_SECONDS)
+
     for pause in pauses(*RETRY_SECONDS, Random()):
         try:
-            return await work()
+            async with background_tasks() as nursery:
+                nursery.start_soon(log_recovery)
+                return await work()
         except Exception as errors:
             error = first_error(errors)
-            if str(error) != last:
+            if outage.failed(str(error), trio.current_time()):
                 expected = isinstance(error, catalog.CatalogError)
                 log.warning("trying again after an error: %s", error, exc_info=not expected)
-            report(last := str(error))
+            report(str(error))
         await trio.sleep(pause)
     return None
 

@@ -3,6 +3,8 @@
 A machine that loses its network closes no connection. The other servers elect a new leader within a
 second or two, but the connection would take ten seconds to time out. So when an answer is late,
 this agent asks the servers who leads, and gives the request up if another server does.
+
+A request that waits for a change, such as a subscription, is late once its server misses a ping.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import trio
 from catalog.cluster.requests import AgentInfo, Info, Role
 from catalog.errors import CatalogError
 from catalog.rpc.codec import Packed
-from catalog.rpc.connections import DOUBT_SECONDS, Connections
+from catalog.rpc.connections import DOUBT_SECONDS, PING_SECONDS, Connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.request import Answerer, Request
 from quorumkit.addresses import Address, format_address
@@ -60,11 +62,12 @@ class LeaderWatch(Connections):
     ) -> Packed:
         """See `Connections.fetch`."""
         fetch = self._connections.fetch
-        if request.wait_seconds or request.datacenter or request.ANSWERER is Answerer.AGENT:
+        if request.datacenter or request.ANSWERER is Answerer.AGENT:
             return await fetch(address, request, no_forward=no_forward, timeout=timeout)
         is_connected = False
         with trio.CancelScope() as scope:
-            self._waiting[scope] = address, trio.current_time() + LATE_SECONDS, request.REPEATABLE
+            late = inf if request.wait_seconds else trio.current_time() + LATE_SECONDS
+            self._waiting[scope] = address, late, request.REPEATABLE
             self._in_use.set()
             try:
                 await self._connections.reach((address,))
@@ -100,9 +103,14 @@ class LeaderWatch(Connections):
                 self._in_use = trio.Event()
                 await self._in_use.wait()
             await trio.sleep(LATE_SECONDS)
-            now = trio.current_time()
-            for address in sorted({to for to, late, _ in self._waiting.values() if late <= now}):
+            for address in self._late_servers():
                 await self._look_after(address)
+
+    def _late_servers(self) -> list[Address]:
+        now, silence = trio.current_time(), self._connections.silence
+        in_use = {to for to, _, _ in self._waiting.values()}
+        silent = {to for to in in_use if silence(to) > PING_SECONDS + LATE_SECONDS}
+        return sorted(silent | {to for to, late, _ in self._waiting.values() if late <= now})
 
     async def _look_after(self, address: Address) -> None:
         info = await self._ask(address)

@@ -152,7 +152,7 @@ class AgentConfig:
     port."""
     advertise: str | None = field(default=None, kw_only=True, validator=_check_bind)
     """`host:port` at which others reach this agent, if it is not `bind`: behind NAT, or if `bind`
-    is a wildcard address."""
+    is a wildcard address. If the host is a name, the agent follows the changes of its address."""
     data_dir: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The directory for a server's log, and for every agent's registrations and gossip encryption
     keys. `None`: all of this is in memory, and lost when the agent stops."""

@@ -178,6 +178,8 @@ class Keeper:
                     applied = await self.ask(Write(Transaction(steps)))
                     is_held = any(part.refusal == HELD for part in applied.parts)
                     if not is_held and self._begin(kept, applied, sent):
+                        if last_problem:
+                            log.warning("row %r of %r is held now", kept.key, kept.table.name)
                         return
                 problem = "another process holds it" if is_held else "the servers answer slowly"
             except (Unavailable, Indeterminate) as error:

@@ -119,6 +119,10 @@ class Connections(ABC):
         """Return true while a large request or answer makes progress, and delays the others."""
         return False
 
+    def silence(self, address: Address) -> float:  # noqa: ARG002 - subclasses know more
+        """Return for how many seconds an agent that owes an answer has sent nothing at all."""
+        return 0.0
+
     def is_connected(self, address: Address) -> bool:  # noqa: ARG002 - subclasses know more
         """Return true if `fetch` would send to this address without waiting for a connection."""
         return True
@@ -280,7 +284,7 @@ class Connection:
                 await trio.sleep_forever()
             if self.silence >= 4 * PING_SECONDS:
                 raise trio.TooSlowError("the agent does not respond")
-            if self.silence >= PING_SECONDS:
+            if self.silence >= PING_SECONDS / 4:  # the last ping was answered just after its turn
                 self._channel.put(Ping(0))
 
     def _note_progress(self) -> None:
@@ -338,8 +342,7 @@ class SocketConnections(Connections):
 
     def in_doubt(self, address: Address) -> bool:
         """See `Connections.in_doubt`."""
-        connection = self._open.get(address)
-        if connection is not None and connection.silence >= 2 * PING_SECONDS:
+        if self.silence(address) >= 2 * PING_SECONDS:
             return True
         failed, _ = self._failed.get(address, (-inf, ""))
         return 0 <= trio.current_time() - failed < DOUBT_SECONDS
@@ -356,6 +359,11 @@ class SocketConnections(Connections):
         """See `Connections.is_connected`."""
         connection = self._open.get(address)
         return connection is not None and connection.usable
+
+    def silence(self, address: Address) -> float:
+        """See `Connections.silence`."""
+        connection = self._open.get(address)
+        return 0.0 if connection is None else connection.silence
 
     async def wait_end(self, address: Address) -> None:
         """Wait until the connection to this address has ended; return at once if there is none."""

@@ -39,6 +39,7 @@ from catalog.watch.local_copy import LocalCopy
 from catalog.watch.multiplexer import SIGN_OF_LIFE_SECONDS, Transport
 from catalog.watch.requests import Watch, WatchUpdate
 from quorumkit.backoff import pauses
+from quorumkit.errors import reason_of
 from quorumkit.nursery import background_task
 
 Row = TypeVar("Row")
@@ -178,7 +179,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         except (CatalogError, ValueError) as error:
             self._contact = self._last_contact()  # the transport forgets it when it reconnects
             if self.connected:
-                log.info("%s: contact lost: %s", self, error)
+                log.info("%s: contact lost: %s", self, reason_of(error))
             elif isinstance(error, NoPath) and not self.known and not self._has_warned:
                 self._has_warned = True  # the name of the data centre may be misspelt
                 log.warning("the %s waits for its data centre: %s", self, error)

@@ -61,9 +61,8 @@ class Refusal(Enum):
     """Retry: within an election timeout they answer, or the refusal becomes `NO_MAJORITY`."""
     TOO_LARGE = "the configuration is too large"
     """Use fewer servers, or shorter names and addresses."""
-    UNFIT = "the server named cannot do this"
-    """The request is invalid, such as a transfer to a non-voter or a configuration without
-    voters."""
+    UNFIT = "the server is no voter, is behind or does not answer, or no voter would be left"
+    """The first three refuse a transfer of leadership, and the last a change of members."""
 
 
 @final

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from logging import WARNING
+from logging import DEBUG, WARNING
 from operator import attrgetter
 from typing import Any, TypeAlias
 
@@ -30,6 +30,7 @@ from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.net.tls import Tls
 from quorumkit.certificates import certificate_names
 from quorumkit.nursery import background_tasks
+from quorumkit.outage import Outage
 
 CLIENTS_MAX = 512
 """Connections of clients to one server; more are closed at once."""
@@ -64,6 +65,7 @@ class ClientPort:
         self._server, self._tls = server, tls
         self._undecided = self._clients = 0
         self._connections: set[Connection] = set()
+        self._refusals = Outage()
         self._growth = 0
         """Bytes that were added to buffers since they were last measured."""
 
@@ -82,9 +84,7 @@ class ClientPort:
             async with raw:
                 await self._serve(raw, self.serve)
         except (QuorumError, trio.TooSlowError) as error:
-            text = "%(server)s closes the connection from a client: %(error)s"
-            why = str(error) or "its handshake timed out"
-            log_event(WARNING, "client_refused", text, server=self._server, error=why)
+            self._log_refusal(str(error) or "its handshake timed out")
         except (OSError, trio.BrokenResourceError):
             pass  # clients may end at any time
         finally:
@@ -134,9 +134,13 @@ class ClientPort:
             total -= largest.buffered
             self._connections.discard(largest)
             largest.scope.cancel()
-            text = "%(server)s closes the connection from a client: %(error)s"
-            why = f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes"
-            log_event(WARNING, "client_refused", text, server=self._server, error=why)
+            self._log_refusal(f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes")
+
+    def _log_refusal(self, why: str) -> None:
+        """Warn of each reason only now and then, because a refused client keeps coming back."""
+        level = WARNING if self._refusals.failed(why, trio.current_time()) else DEBUG
+        text = "%(server)s closes the connection from a client: %(error)s"
+        log_event(level, "client_refused", text, server=self._server, error=why)
 
 
 @asynccontextmanager

@@ -486,7 +486,8 @@ class TcpLinks:
                 async with stream:
                     await self._exchange_messages(stream, reader, peer, hello.identity)
             except (OSError, QuorumError) as error:
-                self._log_unreachable(peer, str(error))
+                if not peer.connections:  # the peer may have called meanwhile
+                    self._log_unreachable(peer, str(error))
                 is_refused = isinstance(error, DialError) and error.refused
             if peer.checks and is_refused:
                 assert self._receiver is not None

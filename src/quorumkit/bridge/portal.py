@@ -56,7 +56,8 @@ class Ended(InterruptedRequest):
 
 def not_started() -> Ended:
     """Return the error of a call that came too late."""
-    return Ended("its context manager has ended: open another one", in_doubt=False)
+    why = "its context manager has ended, or the event loop that opened it: open another one"
+    return Ended(why, in_doubt=False)
 
 
 def interrupted(*, writes: bool) -> Ended:

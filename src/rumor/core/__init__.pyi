@@ -21,6 +21,7 @@ from rumor.core.effects import SendRequest as SendRequest
 from rumor.core.effects import Suspected as Suspected
 from rumor.core.effects import Unreachable as Unreachable
 from rumor.core.effects import Updated as Updated
+from rumor.core.events import AddressChanged as AddressChanged
 from rumor.core.events import BroadcastRequested as BroadcastRequested
 from rumor.core.events import Event as Event
 from rumor.core.events import ForceLeaveRequested as ForceLeaveRequested

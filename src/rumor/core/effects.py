@@ -128,7 +128,7 @@ class Joined(Generic[M_co]):
 
 @frozen
 class Updated(Generic[M_co]):
-    """A living member changed its metadata."""
+    """A living member changed its metadata or its address."""
 
     member: M_co
 

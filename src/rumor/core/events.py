@@ -82,6 +82,13 @@ class MetaChanged:
 
 
 @frozen
+class AddressChanged:
+    """The others reach this member at another address from now on."""
+
+    address: Address
+
+
+@frozen
 class PublishRequested:
     """Set a record of this member, or delete it if `value` is ``None``."""
 
@@ -154,6 +161,7 @@ Event: TypeAlias = (
     | SeedResolved
     | JoinRequested
     | MetaChanged
+    | AddressChanged
     | PublishRequested
     | LeaveRequested
     | ForceLeaveRequested

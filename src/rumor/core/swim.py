@@ -43,6 +43,7 @@ from rumor.core.awareness import Awareness
 from rumor.core.broadcasts import Priority
 from rumor.core.effects import Effect, SendRequest
 from rumor.core.events import (
+    AddressChanged,
     BroadcastRequested,
     Event,
     ForceLeaveRequested,
@@ -167,11 +168,7 @@ class Swim:
     ) -> None:
         if not 1 <= len(me.name.encode()) <= NAME_BYTES_MAX:
             raise ValueError(f"the name {me.name!r} must have 1 to {NAME_BYTES_MAX} bytes")
-        if not (is_member_host(me.address[0]) and 1 <= me.address[1] <= PORT_MAX):
-            raise ValueError(
-                f"the other members would refuse the address {me.address}: give an IP address in "
-                f"its canonical form, and a port from 1 to {PORT_MAX}"
-            )
+        _check_own_address(me.address)
         if len(me.meta) > META_BYTES_MAX:
             raise ValueError(f"metadata of {len(me.meta)} bytes; the limit is {META_BYTES_MAX}")
         if me.health is not Health.ALIVE:
@@ -310,6 +307,14 @@ class Swim:
         )
 
 
+def _check_own_address(address: Address) -> None:
+    if not (is_member_host(address[0]) and 1 <= address[1] <= PORT_MAX):
+        raise ValueError(
+            f"the other members would refuse the address {address}: give an IP address in "
+            f"its canonical form, and a port from 1 to {PORT_MAX}"
+        )
+
+
 def _on_event(state: State, event: Event) -> None:
     match event:
         case Received():
@@ -338,6 +343,9 @@ def _on_event(state: State, event: Event) -> None:
             join.on_join_requested(state, tag, seeds)
         case MetaChanged(meta):
             updates.set_meta(state, meta)
+        case AddressChanged(address):
+            _check_own_address(address)
+            updates.set_address(state, address)
         case PublishRequested(key, value):
             records.publish(state, key, value)
         case BroadcastRequested(tag, name, payload):

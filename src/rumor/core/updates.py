@@ -145,7 +145,7 @@ def _repeat_leaves(state: State, returned: Name) -> None:
 
 
 def _reconnect_soon(state: State) -> None:
-    """Look for other members in the next protocol period: this one is alone now."""
+    """Look for other members in the next protocol period, because this one may be alone now."""
     soon = state.now + state.config.probe_interval
     state.schedule.set((Due.RECONNECT, 0), min(soon, state.schedule.due((Due.RECONNECT, 0))))
 
@@ -156,6 +156,14 @@ def set_meta(state: State, meta: bytes) -> None:
     mine = state.members.myself
     if meta != mine.meta and not state.has_left:
         replace_record(state, evolve(mine, incarnation=mine.incarnation + 1, meta=meta))
+
+
+def set_address(state: State, address: Address) -> None:
+    """Replace the address of this member, with a new incarnation."""
+    mine = state.members.myself
+    if address != mine.address and not state.has_left:
+        replace_record(state, evolve(mine, incarnation=mine.incarnation + 1, address=address))
+        _reconnect_soon(state)  # the others may have moved too
 
 
 def reap(state: State, name: Name) -> None:
@@ -195,7 +203,7 @@ def _on_alive(state: State, alive: Alive) -> None:
             return
         # "a new member is inserted at a random position" of the round-robin (§4.3)
         state.probe_order.insert(state.random.randint(0, len(state.probe_order)), name)
-    elif address != held.address and held.health in LIVE:
+    elif address != held.address and held.health in LIVE and not _has_moved(held, alive):
         conflicts.on_rival(state, held, alive)
         return
     elif name in state.withheld and (address, incarnation) == (held.address, held.incarnation):
@@ -206,6 +214,11 @@ def _on_alive(state: State, alive: Alive) -> None:
         return
     peer = Peer(name, address, incarnation, Health.ALIVE, alive.meta, run_id=alive.run_id)
     replace_record(state, peer, spread=not is_withdrawn)
+
+
+def _has_moved(held: Peer, alive: Alive) -> bool:
+    """Return true if a new address comes from the member's own process, and not from a rival."""
+    return alive.run_id == held.run_id != 0 and alive.incarnation > held.incarnation
 
 
 def _make_room(state: State) -> bool:
@@ -381,7 +394,7 @@ def _notify(state: State, held: Peer | None, peer: Peer) -> None:
             effects.append(Recovered(peer))
         if held.run_id != peer.run_id:
             effects.append(Restarted(peer))
-        if held.meta != peer.meta:
+        if (held.meta, held.address) != (peer.meta, peer.address):
             effects.append(Updated(peer))
     if peer.health is before:
         return

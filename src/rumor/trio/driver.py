@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from itertools import count
+from itertools import chain, count
 from types import MappingProxyType
 
 import trio
@@ -29,6 +29,7 @@ from rumor.core.effects import (
     SendRequest,
 )
 from rumor.core.events import (
+    AddressChanged,
     Event,
     QueryAnswered,
     QueryCancelled,
@@ -38,7 +39,7 @@ from rumor.core.events import (
     RequestReceived,
 )
 from rumor.core.members import LIVE
-from rumor.core.messages import Health, Name, Query, Reply, Request, UserEvent
+from rumor.core.messages import Health, Name, Peer, Query, Reply, Request, UserEvent
 from rumor.core.swim import Swim
 from rumor.errors import (
     AgentClosed,
@@ -48,6 +49,7 @@ from rumor.keyring import Keyring
 from rumor.trio.alarm import Alarm
 from rumor.trio.datagrams import DatagramTransport
 from rumor.trio.keys import KEYS_QUERY, KEYS_RELAYS, RESERVED, ClusterKeys
+from rumor.trio.own_name import LOOKUP_INTERVAL, OwnName
 from rumor.trio.pending_call import PendingCall
 from rumor.trio.polls import Poll, Question, query_requested
 from rumor.trio.seed_list import SeedList
@@ -75,8 +77,10 @@ class Driver:
         *,
         keyring: Keyring | None = None,
         snapshot: SnapshotWriter | None = None,
+        own_name: OwnName | None = None,
     ) -> None:
-        (self._me,) = swim.members.values()
+        (self._name,) = swim.members
+        self._own_name = own_name
         self._swim = swim
         self._datagrams = datagrams
         self._port = datagrams.port
@@ -91,7 +95,7 @@ class Driver:
         self._numbers = count(1)
         self._calls: dict[int, PendingCall] = {}
         self._publisher = Publisher(
-            self._me.name,
+            self._name,
             max(config.tuning.subscriber_events_max, 2 * config.events_max),
             CONFLICT_INTERVALS * config.tuning.conflict_interval,
         )
@@ -106,7 +110,11 @@ class Driver:
     @property
     def name(self) -> Name:
         """The name of this member."""
-        return self._me.name
+        return self._name
+
+    @property
+    def _me(self) -> Peer:
+        return self._swim.members[self._name]
 
     def living(self) -> list[Name]:
         """Return the names of the alive and suspected members, this one included."""
@@ -121,6 +129,8 @@ class Driver:
         """Handle datagrams and timers until cancelled."""
         if self._snapshot is not None:
             self._nursery.start_soon(self._snapshot.run)
+        if self._own_name is not None:
+            self._nursery.start_soon(self._follow_own_name, self._own_name)
         self._nursery.start_soon(trio.serve_listeners, self._streams.serve, [self._port.listener])
         self._nursery.start_soon(self._alarm.run, self._step)
         while True:
@@ -228,7 +238,21 @@ class Driver:
     # --- the network ---------------------------------------------------------------------------
 
     async def _resolve(self, tag: int | None, checksum: int) -> None:
-        self._step(await self._seeds.resolve(tag, checksum))
+        resolved = await self._seeds.resolve(tag, checksum)
+        if self._own_name is not None:  # before the seed hears of this member
+            self._update_address(self._own_name)
+        self._step(resolved)
+
+    async def _follow_own_name(self, own_name: OwnName) -> None:
+        while True:
+            await trio.sleep(LOOKUP_INTERVAL)
+            await own_name.look_up()
+            self._update_address(own_name)
+
+    def _update_address(self, own_name: OwnName) -> None:
+        members = (peer.address for peer in self._swim.members.values() if peer is not self._me)
+        address = own_name.choose(self._me.address, chain(self._seeds.addresses(), members))
+        self._step(AddressChanged(address))
 
     async def _request(self, request: SendRequest) -> None:
         reply, ticket = await self._streams.send(request), request.ticket

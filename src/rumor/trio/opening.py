@@ -11,7 +11,7 @@ from types import MappingProxyType
 
 import trio
 
-from quorumkit.addresses import WILDCARDS, parse_address
+from quorumkit.addresses import WILDCARDS, is_ip_address, parse_address
 from quorumkit.event_log import log_event
 from quorumkit.listeners import ANY_IPV6
 from quorumkit.nursery import background_tasks
@@ -25,6 +25,7 @@ from rumor.seeds import Seed
 from rumor.snapshot import Snapshot, SnapshotFile
 from rumor.trio.agent import Agent
 from rumor.trio.datagrams import DatagramTransport, sealer_of
+from rumor.trio.own_name import OwnName
 from rumor.trio.ports import OpenPort, Port, open_sockets
 from rumor.trio.snapshot_writer import SnapshotWriter, open_snapshot
 from rumor.trio.statistics import Traffic
@@ -61,8 +62,8 @@ async def open_agent(
         name: unique in the cluster, 1 to 128 bytes.
         bind: ``"host:port"`` or a pair, for UDP and TCP; port 0 selects a free one. The host ``::``
             stands for all addresses of the machine, IPv6 and IPv4.
-        advertise: the IP address and port at which others reach this member, if `bind` is a
-            wildcard or behind NAT.
+        advertise: the host and port at which others reach this member, if `bind` is a wildcard or
+            behind NAT. If the host is a name, the member follows the changes of its address.
         meta: metadata that all members see, at most 512 bytes when encoded.
         seeds: see :mod:`rumor.seeds`. The context begins soon after the first has answered, or when
             all have failed. The agent keeps trying them; :meth:`Agent.join` reports errors.
@@ -100,6 +101,11 @@ async def open_agent(
     before = Snapshot() if file is None else file.state
     async with _closing(await open_port(bind, listener=listener)) as port:
         address, run_id = advertise or port.address, chance.getrandbits(RUN_ID_BITS)
+        own_name = None
+        if advertise is not None and _is_host_name(advertise[0]):
+            own_name = OwnName(advertise, port.address[0])
+            await own_name.look_up()
+            address = own_name.choose()
         swim = Swim(
             Peer(name, address, before.incarnation, meta=encoded, run_id=run_id),
             config,
@@ -113,7 +119,9 @@ async def open_agent(
             has_cluster_name=cluster is not None and cluster_is_unique,
         )
         datagrams = DatagramTransport(name, port, wire, sealer, Traffic())
-        async with _running(swim, datagrams, config, keyring, file) as agent:
+        async with _running(
+            swim, datagrams, config, keyring=keyring, file=file, own_name=own_name
+        ) as agent:
             if seeds:
                 await _join(agent, seeds)
             if file is None or not file.existed:
@@ -136,15 +144,25 @@ async def _running(
     swim: Swim,
     datagrams: DatagramTransport,
     config: Config,
+    *,
     keyring: Keyring | None,
     file: SnapshotFile | None,
+    own_name: OwnName | None,
 ) -> AsyncIterator[Agent]:
     """Run an agent, which contacts the members in its snapshot."""
     known = {} if file is None else dict(file.state.members)
     snapshot = None if file is None else SnapshotWriter(file, swim, config.tombstone_time)
     try:
         async with background_tasks() as nursery:
-            agent = Agent(swim, datagrams, config, nursery, keyring=keyring, snapshot=snapshot)
+            agent = Agent(
+                swim,
+                datagrams,
+                config,
+                nursery,
+                keyring=keyring,
+                snapshot=snapshot,
+                own_name=own_name,
+            )
             nursery.start_soon(agent.run)
             if known:
                 nursery.start_soon(_rejoin, agent, known)
@@ -181,11 +199,16 @@ def _address(argument: str, address: Address | str) -> Address:
     return host, port
 
 
+def _is_host_name(host: object) -> bool:
+    return isinstance(host, str) and bool(host) and not is_ip_address(host)
+
+
 def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | None) -> None:
+    is_named = advertise is not None and _is_host_name(advertise[0])
     try:
         check_name(name)
-        if advertise is not None:
-            check_address(list(advertise))
+        if advertise is not None:  # of a name, only the port can be checked now
+            check_address(["127.0.0.1", advertise[1]] if is_named else list(advertise))
     except ProtocolError as error:
         raise ConfigError(f"name={name!r}, advertise={advertise}: {error}") from error
     if cluster == "":
@@ -195,7 +218,9 @@ def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | 
             f"the host {host!r} is a wildcard, at which no member can be reached; set `advertise` "
             "to an address of this machine",
         )
-    if advertise is not None and ":" in advertise[0] and ":" not in bind[0]:
+    if advertise is None or is_named:
+        return
+    if ":" in advertise[0] and ":" not in bind[0]:
         raise ConfigError(f"bind={bind} is IPv4 and advertise={advertise} is IPv6; bind to '::'")
-    if advertise is not None and ":" not in advertise[0] and ":" in bind[0] and bind[0] != ANY_IPV6:
+    if ":" not in advertise[0] and ":" in bind[0] and bind[0] != ANY_IPV6:
         raise ConfigError(f"bind={bind} is IPv6 and advertise={advertise} is IPv4; bind to '::'")

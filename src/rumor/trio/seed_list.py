@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 import trio
 from attrs import define, field
@@ -50,6 +50,11 @@ class SeedList:
             self._problems.pop(dropped, None)
             self._outages.pop(dropped, None)
         return tuple(checksums)
+
+    def addresses(self) -> Iterator[Address]:
+        """Yield the addresses that were found last, for all seeds."""
+        for found in self._addresses.values():
+            yield from found
 
     def idle(self) -> tuple[int, ...]:
         """Return the seeds that are not being resolved."""

@@ -56,6 +56,20 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, c
     assert "neither secret nor authentic" not in caplog.text
 
 
+async def test_a_caller_that_gives_up_is_not_said_to_lack_tls(agents, issue, caplog):
+    """It ends after its first four bytes, as one does that has reached another server sooner."""
+    caplog.set_level(logging.INFO, logger="catalog")
+    server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
+    async with await trio.open_tcp_stream(*parse_address(server.address)) as stream:
+        await stream.send_all(MAGIC)
+    with trio.fail_after(60):
+        while "was closed" not in caplog.text:  # noqa: ASYNC110 - a log has no event
+            await trio.sleep(0.01)
+
+    assert "it ended before its handshake" in caplog.text
+    assert "does not use TLS" not in caplog.text
+
+
 async def test_unauthenticated_callers_are_refused_with_a_reason(agents, issue, caplog):
     """This covers missing TLS, unexpected TLS, and a foreign certificate."""
     caplog.set_level(logging.INFO, logger="catalog")

@@ -832,3 +832,18 @@ async def test_a_lower_limit_for_commands_does_not_keep_a_server_from_following(
     ann.send([Send("bob", AppendEntries(1, 0, 0, 0, 1, entries))])
 
     await wait_until(lambda: at_bob.events)
+
+
+async def test_a_peer_that_has_called_is_not_logged_as_unreachable(nursery, caplog):
+    """An attempt at its old address fails late. No later line would say that it is back."""
+    ann, mailbox = await open_links(nursery, "ann")
+    bob, _ = await open_links(nursery, "bob")
+    async with (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] as old:
+        ann.learn("bob", f"127.0.0.1:{old.socket.getsockname()[1]}")
+        ann.send([Send("bob", TimeoutNow(1))])
+        async with await old.accept():
+            bob.learn("ann", ann.address)
+            bob.send([Send("ann", TimeoutNow(1))])
+            await wait_until(lambda: mailbox.events)
+    await wait_until(lambda: not ann._peers["bob"].dialling)
+    assert "cannot reach" not in caplog.text

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 import trio
@@ -11,9 +11,10 @@ import quorum
 from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.calls import batches
 from quorum.net import client_port, connection
-from quorum.net.framing import PREFIX
+from quorum.net.framing import MAGIC, PREFIX
 from quorum.remote import answers, protocol
 from quorum.remote.core import client as client_core
+from quorumkit.addresses import parse_address
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.remote.test_client import App, Servers, current_connection
 
@@ -31,6 +32,17 @@ async def secure(servers, tmp_path):
     async with quorum.connect(f"a={servers.at['a']}", tls=tls) as client:
         await client.do(App.add, 1)
         yield client
+
+
+async def test_a_client_that_is_refused_again_and_again_is_logged_once(secure, servers, caplog):
+    """A client without TLS comes back several times in a second, for as long as it runs."""
+    for _ in range(3):
+        async with await trio.open_tcp_stream(*parse_address(servers.at["a"])) as stream:
+            await stream.send_all(PREFIX + MAGIC + b"\0")
+            with suppress(trio.BrokenResourceError):
+                await stream.receive_some()
+    await secure.do(App.add, 1)
+    assert caplog.text.count("the caller does not use TLS") == 1
 
 
 async def test_a_call_while_the_connection_closes_is_repeated(secure, monkeypatch):

@@ -6,7 +6,10 @@ from rumor.config import Config
 from rumor.core.effects import (
     Conflicted,
     Joined,
+    Updated,
 )
+from rumor.core.events import AddressChanged
+from rumor.core.members import update_of
 from rumor.core.messages import (
     Alive,
     Health,
@@ -42,6 +45,18 @@ def test_a_rival_for_our_own_name_is_reported_and_not_fought() -> None:
 
     assert notifications(effects) == [Conflicted(before, rival)]
     assert bench.peer("me") == before
+
+
+def test_a_process_that_changes_its_address_is_no_rival() -> None:
+    """The others follow it at once, but not an older update, and not another process."""
+    mover, bench = Bench("me", name="x", seed=8, config=QUIET), Bench(config=QUIET)
+    before, new = update_of(mover.peer("x")), ("10.9.9.9", 1)
+    bench.hear(before)
+    assert notifications(mover.step(AddressChanged(new))) == [Updated(mover.peer("x"))]
+
+    assert notifications(bench.hear(update_of(mover.peer("x")))) == [Updated(mover.peer("x"))]
+    bench.hear(before, Alive("x", ("10.8.8.8", 1), 9, b"", run_id=99))
+    assert new == bench.peer("x").address
 
 
 def test_a_name_may_move_once_its_owner_is_dead() -> None:

@@ -562,7 +562,7 @@ async def test_pending_calls_fail_when_the_agent_closes(
         ({"name": ""}, "name"),
         ({"name": "x" * 129}, "name"),
         ({"name": "a", "bind": ("0.0.0.0", 0)}, "advertise"),
-        ({"name": "a", "advertise": ("example.org", 1)}, "advertise"),
+        ({"name": "a", "advertise": ("example.org", 0)}, "advertise"),
         ({"name": "a", "advertise": "0.0.0.0:7946"}, "is a wildcard"),
         ({"name": "a", "bind": "[::]:0", "advertise": "[::]:7946"}, "is a wildcard"),
         ({"name": "a", "cluster": ""}, "cluster"),

@@ -307,3 +307,24 @@ async def test_a_seed_is_resolved_although_the_first_name_server_is_silent(names
 
     names.names[NAME], names.getaddrinfo = ["10.0.0.1"], slowly
     assert [("10.0.0.1", PORT)] == await resolve((NAME, PORT))
+
+
+async def test_an_agent_follows_the_name_that_it_advertises(
+    autojump_clock: Clock, names: Names, run: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Without a useful answer it advertises where it listens, and an outage changes nothing."""
+    async with run("a", "10.0.0.1", advertise=f"a.example:{PORT}") as a:
+        assert ("10.0.0.1", PORT) == a.address
+        for answer, advertised in [
+            (["127.0.1.1"], "10.0.0.1"),
+            (["fd00::2", "10.0.0.2"], "10.0.0.2"),
+            (["10.0.0.3", "10.0.0.2"], "10.0.0.2"),
+            ([], "10.0.0.2"),
+            (["10.0.0.3"], "10.0.0.3"),
+        ]:
+            names.names["a.example"] = answer
+            await trio.sleep(10)
+            assert (advertised, PORT) == a.address
+
+    events = [vars(one)["event"] for one in caplog.records if "advertises" in one.message]
+    assert 2 * ["own_name_not_resolved", "own_name_resolved"] == events

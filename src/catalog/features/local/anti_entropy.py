@@ -55,6 +55,7 @@ from catalog.features.services.values import Node, NodeView, Service
 from catalog.rpc.request import Ask, answers
 from catalog.store.command import Refused
 from catalog.store.query import Reply
+from quorumkit.outage import Outage
 
 if TYPE_CHECKING:
     from catalog.cluster.members import KnownAgents
@@ -120,6 +121,7 @@ class AntiEntropy:
         """The log index of these entries."""
         self._errors: dict[str, CatalogError] = {}
         """Why the catalog does not have a registration, by its key."""
+        self._outage = Outage()
         self._writes = GroupCommit(self._sync)
         self._compare_all = self._compare_outputs = False
         """True if the next write compares all registrations, and also the outputs of checks."""
@@ -364,10 +366,14 @@ class AntiEntropy:
             self._next_expiry.deadline = self._deadline
 
     async def follow(self, agents: KnownAgents) -> None:
-        """Compare everything soon after a server has joined: it may lack what others had."""
+        """Follow this agent's address, and compare everything soon after a server has joined.
+
+        A new server may lack what the others had.
+        """
         while True:
             known = agents.servers.keys()
             await agents.wait_change()
+            self.local.node = evolve(self.local.node, address=agents.me.address[0])
             if agents.servers.keys() - known:
                 self.compare_soon()
 
@@ -414,10 +420,14 @@ class AntiEntropy:
         try:
             await self.flush()
         except CatalogError as error:
-            level = logging.INFO if now < self._started + RETURN_SECONDS else logging.WARNING
-            log.log(level, "changes on this node do not reach the catalog: %s", error)
+            is_starting = now < self._started + RETURN_SECONDS
+            if is_starting or self._outage.failed(type(error).__name__, now):
+                level = logging.INFO if is_starting else logging.WARNING
+                log.log(level, "changes on this node do not reach the catalog: %s", error)
             self._compare_at = trio.current_time() + self._pace.next_attempt(self._agents())
             return
+        if self._outage.ended():
+            log.warning("changes on this node reach the catalog again")
         if everything:
             if outputs:
                 self._outputs_at = now + self._pace.next_outputs()

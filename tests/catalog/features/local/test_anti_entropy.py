@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from random import Random
 from time import time
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -350,6 +351,7 @@ class KnownAgents:
 
     def __init__(self) -> None:
         self.servers = {"s1": ("h", 1)}
+        self.me = SimpleNamespace(address=("10.0.0.7", 1))
         self.bell = trio.Event()
 
     async def wait_change(self) -> None:
@@ -359,6 +361,32 @@ class KnownAgents:
         self.servers = dict.fromkeys(names, ("h", 1))
         self.bell.set()
         self.bell = trio.Event()
+
+
+async def test_the_node_follows_the_address_of_its_agent(anti_entropy, nursery, autojump_clock):
+    """A catalog that has lost the node would otherwise get it back with the old address."""
+    agents = KnownAgents()
+    nursery.start_soon(anti_entropy.follow, agents)
+    await trio.sleep(1)
+    agents.become("s1")
+    await trio.sleep(1)
+    assert "10.0.0.7" == anti_entropy.local.node.address
+
+
+async def test_an_outage_is_logged_once_and_so_is_its_end(
+    catalog, anti_entropy, caplog, autojump_clock
+):
+    """The agent makes many attempts meanwhile."""
+    await trio.sleep(1000)
+    catalog.down = True
+    await trio.sleep(280)
+    catalog.down = False
+    await trio.sleep(100)
+
+    assert [
+        "changes on this node do not reach the catalog",
+        "changes on this node reach the catalog again",
+    ] == [message.partition(":")[0] for message in caplog.messages]
 
 
 async def test_a_new_server_triggers_an_early_comparison(
