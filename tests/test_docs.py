@@ -50,7 +50,9 @@ def words_on_path(heading: str) -> int:
     return sum(len((DOCS / page).read_text().split()) for page in pages)
 
 
-@pytest.mark.parametrize(("heading", "words_max"), [("If you embed Raft", 12_000)])
+@pytest.mark.parametrize(
+    ("heading", "words_max"), [("If you embed Raft", 12_000), ("If you build a registry", 6_000)]
+)
 def test_a_reading_path_is_short(heading, words_max):
     """What few users need belongs into `docs/reference/`."""
     assert words_on_path(heading) <= words_max

@@ -115,6 +115,7 @@ def test_keys_and_locks_work():
 
 
 def test_the_policy_of_the_guide_can_be_parsed():
+    """It has five rules, and comments."""
     (rules,) = re.findall(
         r"(?s)```text\n(service .*?)```", (DOCS / "access-control.md").read_text()
     )

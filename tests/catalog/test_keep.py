@@ -149,6 +149,7 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
 
 
 async def test_a_holder_that_is_paused_before_its_first_renewal_learns_why(autojump_clock, cluster):
+    """No request has failed, so there is no error to name."""
     with pytest.raises(RowLost):  # noqa: PT012
         async with cluster.nodes["c1"].keep(WORKERS, LLAMA) as kept:
             autojump_clock.jump(TTL)

@@ -89,6 +89,7 @@ async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clo
 
 
 async def test_a_query_may_be_a_dataclass(autojump_clock, cluster):
+    """Its fields keep their defaults, and may have the names of options."""
     node = cluster.nodes["c1"]
     counts = node.watch(Count("eu", without=("a",)))
     assert await anext(counts) == 1

@@ -8,9 +8,17 @@ from rumor.trio import agent
 
 async def test_a_join_decodes_nothing_of_the_members_that_have_left(autojump_clock, monkeypatch):
     """The twelfth join costs about as much as the first."""
-    decoded, from_meta, member_of = [], AgentMetadata.from_meta, agent.member_of
-    monkeypatch.setattr(AgentMetadata, "from_meta", lambda one: decoded.append(1) or from_meta(one))
-    monkeypatch.setattr(agent, "member_of", lambda one: decoded.append(1) or member_of(one))
+    decoded = []
+
+    def counting(decode):
+        def count(one):
+            decoded.append(one)
+            return decode(one)
+
+        return count
+
+    monkeypatch.setattr(AgentMetadata, "from_meta", counting(AgentMetadata.from_meta))
+    monkeypatch.setattr(agent, "member_of", counting(vars(agent)["member_of"]))
     async with open_cluster(Feature("pool"), servers=1, clients=0) as cluster:
         counts = []
         for number in range(12):

@@ -7,9 +7,10 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from catalog.features.kv.commands import PutKey
-from catalog.store.replica import GROUP_SECONDS_MAX, StoreReplica
+from catalog.store.replica import StoreReplica
 from catalog.store.versions import RaiseVersions, packed
 from catalog.store.write import Write
+from catalog.store.write_groups import GROUP_SECONDS_MAX
 from quorum import NotLeader
 from tests.catalog.stores import Registry, write
 
