@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections import deque
+from collections import defaultdict, deque
 from pathlib import Path
 from threading import Event
 
+from quorum.storage.disk import _RealFile
 from quorum_sqlite import cli, pages, server, session
 from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.writer import Writer
@@ -15,8 +16,18 @@ from quorum_sqlite.writer import Writer
 patch = setattr
 
 
+def is_switched_on(name: str) -> bool:
+    """Return whether the test has put a file of this name beside the server's directory."""
+    (directory,) = (word.partition("=")[2] for word in sys.argv if word.startswith("--data-dir="))
+    return Path(directory).with_name(name).exists()
+
+
 def short_waits() -> None:
     patch(session, "COMMIT_SECONDS_MAX", 2)
+
+
+def patient_stop() -> None:
+    patch(server, "FINISH_SECONDS_MAX", 120)
 
 
 def late_entries() -> None:
@@ -52,13 +63,25 @@ def power_cuts() -> None:
     patch(pages.PageFile, "write", tear)
 
 
+def volatile_log() -> None:
+    """Keep the writes to the Raft log in memory until their sync, so that a kill loses them."""
+    write_at, sync, unsynced = _RealFile.write_at, _RealFile.sync, defaultdict(list)
+
+    def write_and_sync(file):
+        for data, offset in unsynced.pop(file, ()):
+            write_at(file, data, offset)
+        sync(file)
+
+    patch(_RealFile, "write_at", lambda file, data, at: unsynced[file].append((bytes(data), at)))
+    patch(_RealFile, "sync", write_and_sync)
+
+
 def full_disk() -> None:
     """While the file `full` is beside the directory, no page can be written to any file."""
     write_all = pages._write_all
-    (directory,) = (word.partition("=")[2] for word in sys.argv if word.startswith("--data-dir="))
 
     def fail(descriptor, data, offset):
-        if Path(directory).with_name("full").exists():
+        if is_switched_on("full"):
             raise OSError(28, "No space left on device")
         write_all(descriptor, data, offset)
 
@@ -70,6 +93,11 @@ def full_disk() -> None:
 
 def write_on_any_state() -> None:
     patch(PageMachine, "_is_present", lambda *_: True)
+
+
+def commit_without_sync() -> None:
+    sync = _RealFile.sync
+    patch(_RealFile, "sync", lambda file: is_switched_on("no-sync") or sync(file))
 
 
 def read_without_barrier() -> None:

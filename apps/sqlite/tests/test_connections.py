@@ -56,6 +56,7 @@ def test_other_databases_are_not_affected(cluster, db, tmp_path):
     """They keep WAL mode, and can be attached in both directions. A directory is no database."""
     with closing(sqlite3.connect(tmp_path / "plain", isolation_level=None, timeout=120)) as plain:
         assert plain.execute("PRAGMA journal_mode = WAL").fetchone() == ("wal",)
+        assert [len(it.execute("PRAGMA quorum_error").fetchall()) for it in (plain, db)] == [0, 1]
         db.execute("INSERT INTO t VALUES (1)")
         plain.execute("ATTACH ? AS cluster", (str(cluster.path("bob")),))
         plain.executescript("BEGIN; CREATE TABLE copy AS SELECT * FROM t")
@@ -135,6 +136,36 @@ def test_a_forked_worker_can_use_the_connection_of_its_parent(cluster, db):
     assert len(values(db)) == 21
 
 
+def test_a_forked_child_leaves_the_transaction_of_its_parent_alone(cluster, db):
+    """The child closes the connection, as Django advises, which would undo the parent's pages."""
+    code = WRITE + (
+        "import os\ndb.execute('PRAGMA cache_size = 1')\n"
+        "db.execute('INSERT INTO t VALUES (zeroblob(500000))')\n"
+        "if os.fork(): os.wait(); db.commit()\nelse: db.close(); os._exit(0)"
+    )
+    run_python(code, cluster.path("bob"))
+    assert values(db)[1:] == [bytes(500_000)]
+
+
+def test_a_shared_cache_outlives_one_of_its_connections(cluster, db, monkeypatch):
+    """The extension must not use that connection again. The variable overwrites freed memory."""
+    monkeypatch.setenv("GLIBC_TUNABLES", "glibc.malloc.tcache_count=0:glibc.malloc.perturb=85")
+    code = WRITE + (
+        "name = f'file:{sys.argv[1]}?cache=shared'\n"
+        "first, second = (sqlite3.connect(name, timeout=120, uri=True) for _ in range(2))\n"
+        "second.close()\nwith first: first.execute('INSERT INTO t VALUES (2)')"
+    )
+    run_python(code, cluster.path("bob"))
+    assert values(db)[1:] == [2]
+
+
+@pytest.mark.parametrize("option", ["immutable=1", "nolock=1"])
+def test_a_connection_without_locks_is_refused(cluster, option):
+    """It would see an empty database."""
+    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+        cluster.connect("ann", option)
+
+
 def test_no_exception_of_a_signal_handler_is_swallowed(db):
     """Each of many signals arrives during a statement, and is raised as it is."""
     before = signal.signal(signal.SIGALRM, signal.default_int_handler)
@@ -191,3 +222,12 @@ def test_an_ordinary_file_moves_in_and_out(cluster, tmp_path, page_size, capsys)
     cluster.connect("cem").execute("INSERT INTO t VALUES (1)")
     cluster.assert_equal()
     assert not os.path.lexists(f"{cluster.path('ann')}-journal")
+
+
+def test_a_file_that_needs_functions_of_its_application_is_imported(cluster, tmp_path):
+    """Django defines `REGEXP` for its connections, and a constraint may use that."""
+    with closing(sqlite3.connect(file := tmp_path / "in.sqlite")) as plain:
+        plain.create_function("regexp", 2, lambda *_: True)
+        plain.executescript("CREATE TABLE t (a CHECK (a REGEXP '.')); INSERT INTO t VALUES (1)")
+    assert cli.main(["import", str(file), str(cluster.path("ann"))]) == 0
+    assert values(cluster.connect("bob")) == [1]

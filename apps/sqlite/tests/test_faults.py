@@ -134,10 +134,21 @@ def wipe(cluster, name):
     cluster.connect(name).execute("PRAGMA user_version = 2")
 
 
+def cut_all_power(cluster):
+    for name in NAMES:
+        cluster.processes[name].kill()
+    for name in NAMES:
+        cluster.processes[name].wait()
+    cluster.start(*NAMES)
+
+
 def test_nothing_is_lost_doubled_or_stale(tmp_path):
     """Each fault hits the leader, while all three machines write, and old entries arrive late."""
-    with Cluster(tmp_path, faults="late_entries power_cuts short_waits", relays=True) as cluster:
+    faults = "late_entries power_cuts volatile_log short_waits"
+    with Cluster(tmp_path, faults=faults, relays=True) as cluster:
         bank = Bank(cluster)
+        bank.wait_for_work()
+        cut_all_power(cluster)
         for fault in (kill, freeze, partition, power_cut, wipe):
             bank.wait_for_work()
             with fault(cluster, leader_of(cluster)):
@@ -163,6 +174,51 @@ def test_a_broken_rule_is_detected(tmp_path, rule):
     with Cluster(tmp_path, faults=f"late_entries {rule}", relays=True) as cluster:
         bank = Bank(cluster)
         wait_until(lambda: is_detected(bank))
+
+
+def test_a_log_that_is_not_synced_is_detected(tmp_path):
+    """The power cut of all servers in the first test can lose commits."""
+    with Cluster(tmp_path, faults="volatile_log commit_without_sync") as cluster:
+        bank = Bank(cluster)
+        for name in NAMES:
+            cluster.path(name).with_name("no-sync").touch()
+        bank.wait_for_work()
+        for name in NAMES:
+            cluster.kill(name)
+            cluster.path(name).with_name("no-sync").unlink()
+        cluster.start(*NAMES)
+        bank.wait_for_work()
+        with pytest.raises(AssertionError, match="a commit was lost"):
+            bank.check_reads()
+
+
+def test_a_server_that_is_told_to_stop_lets_open_transactions_end(tmp_path):
+    """New ones wait for its next start. So a planned restart fails no transaction."""
+    with Cluster(tmp_path, ("ann",), faults="patient_stop") as cluster:
+        db, impatient = cluster.connect("ann"), cluster.connect("ann", timeout=0)
+        db.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (1)")
+        cluster.processes["ann"].terminate()
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            wait_until(lambda: impatient.execute("SELECT * FROM t").fetchall())
+        db.commit()
+        assert cluster.processes["ann"].wait(PATIENCE) == 0
+        cluster.start("ann")
+        assert db.execute("SELECT * FROM t").fetchall() == [(1,)]
+
+
+def test_a_long_transaction_that_stays_in_the_cache_is_not_idle(tmp_path):
+    """Like Django's `loaddata`, it inserts small rows for longer than the idle timeout."""
+    options = ["--idle-timeout=2"]
+    with Cluster(tmp_path, ("ann",), options=options) as cluster, ThreadPoolExecutor() as pool:
+        db, other = cluster.connect("ann"), cluster.connect("ann", check_same_thread=False)
+        db.executescript("CREATE TABLE t (a); BEGIN IMMEDIATE")
+        waiting = pool.submit(other.execute, "INSERT INTO t VALUES ('other')")
+        for number in range(80):
+            db.execute("INSERT INTO t VALUES (?)", (number,))
+            time.sleep(0.05)
+        db.commit()
+        waiting.result()
+        assert db.execute("SELECT count(*) FROM t").fetchone() == (81,)
 
 
 def test_an_unknown_outcome_can_be_told_from_a_failure(tmp_path):

@@ -142,19 +142,21 @@ def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_pa
 
 
 def test_a_damaged_page_is_neither_patched_nor_copied(tmp_path):
-    """It stays damaged until a repair that was made on the present state."""
+    """It stays damaged until a repair with its present content. Other writes delay nothing."""
     machine = opened(tmp_path)
     write(machine, b"", b"1", {1: b"100"})
     machine.sync(1)
     machine.file.path.write_bytes(machine.file.path.read_bytes().replace(b"100", b"109"))
+    apply(machine, Step.WANT, [1])
     write(machine, b"1", b"2", {1: b"2"})
     with pytest.raises(OSError, match="damaged"):
         list(machine.snapshot())
 
-    apply(machine, Step.REPAIR, b"1", {1: b"100".ljust(PAGE, b"\0")})
+    apply(machine, Step.REPAIR, [(1, b"1", b"100".ljust(PAGE, b"\0"))])
     assert machine.view().read(1) == DAMAGED
-    apply(machine, Step.REPAIR, b"2", {1: b"200".ljust(PAGE, b"\0")})
-    assert content(machine.view()) == [b"", b"200", b""]
+    write(machine, b"2", b"3", {2: b"other"})
+    apply(machine, Step.REPAIR, [(1, b"2", b"200".ljust(PAGE, b"\0"))])
+    assert content(machine.view()) == [b"", b"200", b"other"]
 
 
 def test_a_damaged_checkpoint_and_a_foreign_snapshot_are_refused(tmp_path):
@@ -162,7 +164,7 @@ def test_a_damaged_checkpoint_and_a_foreign_snapshot_are_refused(tmp_path):
     machine, checkpoint = opened(tmp_path), tmp_path / "checkpoint"
     machine.sync(1)
     checkpoint.write_bytes(checkpoint.read_bytes().replace(b"index\x01", b"index\x02"))
-    with pytest.raises(StorageError, match="replace this server"):
+    with pytest.raises(StorageError, match="empty directory"):
         opened(tmp_path)
     with pytest.raises(UnsupportedFormat, match="quorum-sqlite import"):
         machine.restore(b"SQLite format 3".ljust(PAGE))

@@ -16,6 +16,8 @@ import quorum_sqlite
 from apps.sqlite.tests.cluster import PATIENCE, ROOT, run_python, wait_until
 from quorum.bench.cluster import free_ports
 from quorum.cli.app import main as quorum_command
+from quorum_sqlite import cli, ordinary_files
+from quorum_sqlite.protocol import SOCKET_NAME
 
 pytestmark = pytest.mark.long
 
@@ -58,6 +60,27 @@ def test_a_server_that_cannot_start_says_why(tmp_path, capfd):
     with pytest.raises(ChildProcessError), quorum_sqlite.serve(directory=tmp_path, members="ann"):
         pytest.fail("the block has begun")
     assert "name is missing" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("file", ["data", "data/state/database-1.sqlite"])
+def test_a_server_refuses_an_ordinary_file_and_a_directory_of_0_3(tmp_path, capsys, file):
+    """It changes nothing, and says how the data moves in."""
+    (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / file).touch()
+    before = set(tmp_path.rglob("*"))
+    assert cli.main(["serve", f"--data-dir={tmp_path / 'data'}"]) == 1
+    assert "quorum-sqlite import" in capsys.readouterr().err
+    assert set(tmp_path.rglob("*")) == before
+
+
+def test_an_import_that_fails_gives_the_reason(tmp_path, capsys, monkeypatch):
+    """SQLite alone would only say that the database is locked."""
+    monkeypatch.setattr(ordinary_files, "TIMEOUT", 0)
+    (tmp_path / "state").mkdir()
+    for name in ("in.sqlite", f"state/{SOCKET_NAME}"):
+        (tmp_path / name).touch()
+    assert cli.main(["import", str(tmp_path / "in.sqlite"), str(tmp_path)]) == 1
+    assert "is not running" in capsys.readouterr().err
 
 
 def test_readiness_metrics_and_backups_are_those_of_quorum(tmp_path):

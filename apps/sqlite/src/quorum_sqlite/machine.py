@@ -40,7 +40,7 @@ class Step(IntEnum):
     WANT = 3
     """Ask for pages that are damaged at the sender."""
     REPAIR = 4
-    """Supply such pages, as they are in the named state."""
+    """Supply such pages, each with the ID that `State.wanted` had for it."""
 
 
 @define
@@ -62,8 +62,9 @@ class State:
     """Counts how often another server has become the first."""
     signs_of_life: int = 0
     """Counts the changes of the queue, and the entries of its first server."""
-    wanted: list[int] = field(factory=list)
-    """Pages that are damaged at some server."""
+    wanted: dict[int, bytes] = field(factory=dict)
+    """Pages that are damaged at some server, each with the ID of a state since which it has not
+    changed. So a late repair is ignored, but writes to other pages cannot hold a repair up."""
 
 
 class PageMachine(StateMachine, OnDisk):
@@ -105,12 +106,13 @@ class PageMachine(StateMachine, OnDisk):
             case Step.LEAVE, [name] if name in queue:
                 queue.remove(name)
             case Step.WANT, [numbers]:
-                state.wanted = sorted({*state.wanted, *numbers})
-            case Step.REPAIR, [base, pages] if self._is_present(base):
-                for number, page in pages.items():
-                    self.file.repair(number, page)
-                state.wanted = [number for number in state.wanted if number not in pages]
-        state.wanted = [number for number in state.wanted if number < state.count]
+                state.wanted = dict.fromkeys(numbers, state.id) | state.wanted
+            case Step.REPAIR, [pages]:
+                for number, since, page in pages:
+                    if state.wanted.get(number) == since:
+                        self.file.repair(number, page)
+                        del state.wanted[number]
+        state.wanted = {page: since for page, since in state.wanted.items() if page < state.count}
         state.turns += queue[:1] != before[:1]
         state.signs_of_life += queue != before or queue[:1] == [sender]
 
@@ -137,6 +139,7 @@ class PageMachine(StateMachine, OnDisk):
         for number in range(state.count, count):
             if number not in staged:  # SQLite does not write new pages that are free
                 self.file.change(number, ZEROS)
+        state.wanted |= {number: id for number in state.wanted if number in staged}
         state.id, state.count, state.last_writes[sender] = id, count, id
         state.staged_id, state.staged_parts = b"", 0
 
@@ -294,4 +297,7 @@ def _verify(path: Path) -> None:
     for chunk in _chunks_of(path):
         checksum = crc32(chunk, checksum)
     if checksum != _CHECKSUM_OF_INTACT_FILE:
-        raise StorageError(f"{path} is damaged: replace this server with `quorum members`")
+        raise StorageError(
+            f"{path} is damaged: start this server with an empty directory, so that it gets the "
+            "data from the others"
+        )

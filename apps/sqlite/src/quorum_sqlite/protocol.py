@@ -32,7 +32,7 @@ WAITING: Final = -1
 
 
 class Request(IntEnum):
-    """What a connection asks for. `WRITE` and `END` get no reply."""
+    """What a connection asks for. `WRITE`, `END` and `ALIVE` get no reply."""
 
     BEGIN_READ = 0
     BEGIN_STALE_READ = 1
@@ -46,6 +46,8 @@ class Request(IntEnum):
     RELEASE = 7
     """End the turn without a change. The transaction may go on reading."""
     END = 8
+    ALIVE = 9
+    """The transaction is not idle: it changes rows in pages that SQLite has in its cache."""
 
 
 class RequestFailed(Exception):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -21,11 +21,14 @@ import quorum
 from quorum.settings import Settings
 from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.protocol import SOCKET_NAME
-from quorum_sqlite.session import Session
+from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.writer import Writer
 from quorumkit.nursery import background_tasks
 
 IDLE_TIMEOUT: Final = 5.0
+FINISH_SECONDS_MAX = 3.0
+"""A server that is told to stop waits so long for its open transactions."""
+
 RETRY_SECONDS: Final = 0.02
 SOCKET_PATH_BYTES_MAX: Final = 100
 """The limit of the system is 107 bytes on Linux, and 103 on macOS."""
@@ -34,6 +37,7 @@ SOCKET_PATH_BYTES_MAX: Final = 100
 @asynccontextmanager
 async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterator[quorum.Server]:
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
+    _check_directory(settings.directory)
     settings = evolve(settings, raft=evolve(settings.raft, forward=True))
     election_timeout = settings.raft.election_timeout
     machine, parts = PageMachine(), settings.parts(await_founders=True)
@@ -46,17 +50,41 @@ async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterato
             machine, settings.name, silence_timeout=2 * election_timeout, idle_timeout=idle_timeout
         )
         barriers = _ReadBarriers(server)
+        transactions = OpenTransactions()
+        session = partial(
+            Session, writer=writer, read_barrier=barriers.request, transactions=transactions
+        )
         with _listen(machine.directory) as listener:
             nursery.start_soon(barriers.run)
             nursery.start_soon(_send, writer, server)
-            nursery.start_soon(_accept, listener, writer, barriers)
+            nursery.start_soon(_accept, listener, session)
             # A follower collects entries for a while, unless somebody waits for one. That would
             # delay each change of the turn.
             nursery.start_soon(server.wait_applied, 1 << 62)
             yield server
+            transactions.is_stopping = True
+            with trio.move_on_after(FINISH_SECONDS_MAX):
+                while transactions.sessions:  # noqa: ASYNC110 - threads change the set
+                    await trio.sleep(RETRY_SECONDS)
             if server.is_leader and len(server.statistics().members.voters) > 1:
                 with trio.move_on_after(2 * election_timeout), suppress(quorum.ProposalError):
                     await server.transfer_leadership()
+
+
+def _check_directory(directory: Path) -> None:
+    """Refuse a database of another kind, before anything in it is changed."""
+    if directory.is_file():
+        raise quorum.ConfigError(
+            f"{directory} is a file, but the server needs a directory. SQLite creates such a file "
+            "if an application connects before the directory exists. Move the file away, start the "
+            "server, and load any data in the file with `quorum-sqlite import`"
+        )
+    if any(directory.glob("state/database-*.sqlite")):
+        raise quorum.ConfigError(
+            f"{directory} was written by `quorum.sqlite` of quorumkit 0.3. Save the data with "
+            "`quorum backup save` and `quorum sqlite export` of 0.3, start this server with an "
+            "empty directory, and load the file with `quorum-sqlite import`"
+        )
 
 
 def _listen(directory: Path) -> socket.socket:
@@ -75,13 +103,13 @@ def _listen(directory: Path) -> socket.socket:
     return listener
 
 
-async def _accept(listener: socket.socket, writer: Writer, barriers: _ReadBarriers) -> None:
+async def _accept(listener: socket.socket, session: Callable[[socket.socket], Session]) -> None:
     while True:
         await trio.lowlevel.wait_readable(listener)
         try:
             stream, _ = listener.accept()
             stream.setblocking(True)
-            Thread(target=Session(stream, writer, barriers.request).run, daemon=True).start()
+            Thread(target=session(stream).run, daemon=True).start()
         except (OSError, RuntimeError):  # no more files or threads: the connection tries again
             await trio.sleep(RETRY_SECONDS)
 

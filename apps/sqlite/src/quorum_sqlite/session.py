@@ -12,6 +12,8 @@ from threading import Event
 from time import monotonic, sleep
 from typing import Final
 
+from attrs import define, field
+
 from quorum_sqlite.pages import DAMAGED, PageMap, View
 from quorum_sqlite.protocol import (
     PAGE,
@@ -57,6 +59,14 @@ class _Disconnected(Exception):
     """The connection has ended, which rolls its transaction back."""
 
 
+@define
+class OpenTransactions:
+    """Lets a server that is told to stop wait for its transactions, and begin no more of them."""
+
+    sessions: set[Session] = field(factory=set)
+    is_stopping: bool = False
+
+
 class Session:
     """The transactions of one SQLite connection.
 
@@ -64,14 +74,19 @@ class Session:
         stream: the connection's socket.
         writer: the writer of this server.
         read_barrier: returns an event that is set once this server has all earlier commits.
+        transactions: those of this server.
 
     """
 
     def __init__(
-        self, stream: socket.socket, writer: Writer, read_barrier: Callable[[], Event]
+        self,
+        stream: socket.socket,
+        writer: Writer,
+        read_barrier: Callable[[], Event],
+        transactions: OpenTransactions,
     ) -> None:
         self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
-        self._machine = writer.machine
+        self._machine, self._transactions = writer.machine, transactions
         self._view: View | None = None
         self._turn: Turn | None = None
         self._depends_on: Batch | None = None
@@ -95,9 +110,11 @@ class Session:
                         self._write(number, _receive(requests.read, PAGE))
                     elif kind == Request.END:
                         self._view = None
-                    else:
+                        self._transactions.sessions.discard(self)
+                    elif kind != Request.ALIVE:
                         self._answer(kind, number)
             finally:
+                self._transactions.sessions.discard(self)
                 self._end_turn()
 
     def _answer(self, kind: int, number: int) -> None:
@@ -149,6 +166,9 @@ class Session:
         A writer needs the barrier too. Its commit would be checked, but it may also roll back after
         it has acted on what it has read.
         """
+        self._transactions.sessions.add(self)
+        if self._transactions.is_stopping:
+            raise _Disconnected  # the connection tries again until the server is back
         if kind != Request.BEGIN_STALE_READ:
             self._wait(self._read_barrier(), "This server cannot reach a majority of the cluster.")
         if kind == Request.BEGIN_WRITE:

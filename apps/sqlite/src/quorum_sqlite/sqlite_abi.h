@@ -9,6 +9,7 @@ enum {
     SQLITE_NOMEM = 7,
     SQLITE_NOTFOUND = 12,
     SQLITE_FULL = 13,
+    SQLITE_CANTOPEN = 14,
     SQLITE_OK_LOAD_PERMANENTLY = 256,
     SQLITE_IOERR_SHORT_READ = 522,
     SQLITE_IOERR_FSYNC = 1034, /* only for a commit whose outcome is unknown */
@@ -61,6 +62,7 @@ typedef struct sqlite3_vfs {
 
 static struct {
     char *(*mprintf)(const char *, ...);
+    void *(*update_hook)(void *, void (*)(void *, int, const char *, const char *, int64_t), void *);
     sqlite3_vfs *(*vfs_find)(const char *);
     int (*vfs_register)(sqlite3_vfs *, int);
     void *(*next_stmt)(void *, void *);
@@ -72,6 +74,7 @@ static struct {
 /* Each of these functions, with its position in `sqlite3_api_routines`. */
 #define SQLITE_FUNCTIONS(EACH) \
     EACH(mprintf, 69)          \
+    EACH(update_hook, 100)     \
     EACH(vfs_find, 141)        \
     EACH(vfs_register, 142)    \
     EACH(next_stmt, 152)       \

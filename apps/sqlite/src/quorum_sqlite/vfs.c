@@ -28,7 +28,7 @@
 
 #define SOCKET_NAME "sqlite-1.socket"
 
-enum { BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END };
+enum { BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END, ALIVE };
 enum {
     WAITING = -1, /* the code of a reply that only says that the server is still at work */
     PAGE = 4096,
@@ -39,6 +39,7 @@ enum {
     GRACE_MS = 3000,         /* covers an election; the connection's own timeout begins after it */
     SILENCE_MS = 30000,      /* after so long without a reply, the server counts as dead */
     RECONNECT_MS = 50,
+    ALIVE_MS = 100, /* a transaction that changes rows tells the server so this often */
 };
 
 typedef struct { uint32_t kind, number; } Request;
@@ -52,12 +53,13 @@ static char *_Atomic fallback_directory; /* for temporary files, if the system h
 typedef struct {
     sqlite3_file file;
     const char *path;
-    void *connection;
+    void **connection;   /* with `cache=shared`, SQLite puts the present user of the file there */
     void **busy_handler; /* a function of SQLite, and its argument */
     int socket;          /* -1 without a connection; closing it rolls the transaction back */
     pid_t process;
     int reads_stale, lock, has_turn, has_failed, is_cache_valid;
-    uint32_t count; /* of pages */
+    uint32_t count;   /* of pages */
+    int64_t alive_at; /* when ALIVE was last sent */
     char reason[REASON_BYTES];      /* of the last error */
     char waiting_for[REASON_BYTES]; /* becomes the reason if the connection gives up */
     /* The pages that this transaction has received, each at its number modulo PAGES_MAX. */
@@ -77,6 +79,8 @@ static int64_t now_ms(void) {
 }
 
 static void disconnect(Database *db) {
+    /* `close` alone would not reach the server while a forked child has a copy of the socket. */
+    if (db->socket >= 0 && db->process == getpid()) shutdown(db->socket, SHUT_RDWR);
     if (db->socket >= 0) close(db->socket);
     db->socket = -1;
     db->unsent_bytes = 0;
@@ -89,6 +93,15 @@ static int lose_server(Database *db, int code) {
              "The server of %.300s is not running, or does not answer. %s.", db->path, outcome);
     disconnect(db);
     return code;
+}
+
+/* After a fork, the socket and an open transaction belong to the parent. */
+static int is_connected(Database *db) {
+    if (db->socket >= 0 && db->process != getpid()) {
+        strcpy(db->reason, "The transaction belongs to the process from which this one was forked.");
+        disconnect(db);
+    }
+    return db->socket >= 0;
 }
 
 static int connect_to_server(Database *db) {
@@ -169,7 +182,7 @@ static int receive_reply(Database *db, Reply *reply) {
 /* Make a request within a transaction, and return its result code. */
 static int call(Database *db, uint32_t kind, uint32_t number) {
     Reply reply;
-    if (db->socket < 0) return SQLITE_IOERR_ACCESS; /* the reason is that of the first failure */
+    if (!is_connected(db)) return SQLITE_IOERR_ACCESS; /* the reason is that of the first failure */
     if (!send_request(db, kind, number, NULL)) return lose_server(db, SQLITE_IOERR_ACCESS);
     do {
         if (!receive_reply(db, &reply))
@@ -222,7 +235,7 @@ static int request_lock(Database *db, uint32_t kind, int64_t began, Reply *reply
 /* SQLite takes a shared lock before each write. A writer must wait for its turn first, and not
  * read a state that is outdated when the turn comes. So look at the statement that asks. */
 static int will_write(Database *db) {
-    for (void *each = NULL; (each = sqlite3.next_stmt(db->connection, each));)
+    for (void *each = NULL; (each = sqlite3.next_stmt(*db->connection, each));)
         if (sqlite3.stmt_busy(each) && !sqlite3.stmt_readonly(each)) return 1;
     return 0;
 }
@@ -232,10 +245,9 @@ static int begin(Database *db) {
     int64_t began = now_ms();
     Reply reply;
     int code;
-    if (db->process != getpid()) disconnect(db); /* after a fork, the socket is the parent's */
     do { /* a server that restarts is no error */
         memset(db->numbers, -1, sizeof db->numbers);
-        if (db->socket >= 0 || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
+        if (is_connected(db) || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
         else code = lose_server(db, SQLITE_IOERR_ACCESS);
     } while (db->socket < 0 && code == SQLITE_IOERR_ACCESS && keep_waiting(db, began));
     if (code != SQLITE_OK) return code == SQLITE_IOERR_ACCESS ? SQLITE_BUSY : code;
@@ -254,6 +266,16 @@ static int end_turn(Database *db, uint32_t kind) {
     return code;
 }
 
+/* SQLite calls this for each changed row. A long run of inserts may stay in SQLite's cache, and the
+ * server would take the transaction for idle. The module `sqlite3` does not use this hook. */
+static void report_change(void *file, int kind, const char *schema, const char *table, int64_t row) {
+    Database *db = file;
+    int64_t now = now_ms();
+    if (now < db->alive_at + ALIVE_MS) return;
+    db->alive_at = now;
+    if (is_connected(db) && !send_request(db, ALIVE, 0, NULL)) lose_server(db, SQLITE_IOERR_ACCESS);
+}
+
 static int database_lock(sqlite3_file *file, int level) {
     Database *db = (Database *)file;
     Reply reply;
@@ -262,20 +284,25 @@ static int database_lock(sqlite3_file *file, int level) {
     if (level == SQLITE_LOCK_SHARED) {
         code = begin(db);
     } else if (db->lock == SQLITE_LOCK_SHARED && !db->has_turn) {
-        if (db->socket < 0) return SQLITE_IOERR_ACCESS;
+        if (!is_connected(db)) return SQLITE_IOERR_ACCESS;
         code = request_lock(db, UPGRADE, now_ms(), &reply);
         db->has_turn = code == SQLITE_OK;
     }
-    if (code == SQLITE_OK) db->lock = level;
-    return code;
+    if (code != SQLITE_OK) return code;
+    if (db->lock == SQLITE_LOCK_SHARED) {
+        db->alive_at = now_ms();
+        sqlite3.update_hook(*db->connection, report_change, db);
+    }
+    db->lock = level;
+    return SQLITE_OK;
 }
 
 static int database_unlock(sqlite3_file *file, int level) {
     Database *db = (Database *)file;
-    if (db->process != getpid()) disconnect(db);
+    if (db->lock > SQLITE_LOCK_SHARED) sqlite3.update_hook(*db->connection, NULL, NULL);
     end_turn(db, RELEASE);
-    if (level == SQLITE_LOCK_NONE && db->lock != level && !send_request(db, END, 0, NULL))
-        disconnect(db);
+    int ends = level == SQLITE_LOCK_NONE && db->lock != level;
+    if (ends && is_connected(db) && !send_request(db, END, 0, NULL)) disconnect(db);
     db->lock = level;
     db->has_failed = 0;
     return SQLITE_OK;
@@ -311,7 +338,7 @@ static int database_write(sqlite3_file *file, const void *page, int size, int64_
         strcpy(db->reason, "The pages of a replicated database have 4096 bytes.");
         return SQLITE_IOERR_ACCESS;
     }
-    if (db->socket < 0) return SQLITE_IOERR_ACCESS;
+    if (!is_connected(db)) return SQLITE_IOERR_ACCESS;
     if (db->numbers[number % PAGES_MAX] == number) db->numbers[number % PAGES_MAX] = -1;
     if (number >= db->count) db->count = number + 1;
     /* SQLite undoes a failed commit, although that has left no trace. */
@@ -348,7 +375,7 @@ static int database_control(sqlite3_file *file, int operation, void *argument) {
     case SQLITE_FCNTL_COMMIT_PHASETWO: return end_turn(db, RELEASE); /* a commit without changes */
     case SQLITE_FCNTL_PRAGMA: return pragma(db, argument);
     case SQLITE_FCNTL_BUSYHANDLER: db->busy_handler = argument; return SQLITE_OK;
-    case SQLITE_FCNTL_PDB: db->connection = *(void **)argument; return SQLITE_OK;
+    case SQLITE_FCNTL_PDB: db->connection = argument; return SQLITE_OK;
     default: return SQLITE_NOTFOUND;
     }
 }
@@ -374,6 +401,9 @@ static const sqlite3_io_methods database_methods = {
 
 static int open_database(Database *db, const char *path) {
     *db = (Database){.path = path, .socket = -1};
+    /* With these options SQLite takes no locks, so it would see an empty database. */
+    if (sqlite3.uri_boolean(path, "immutable", 0) || sqlite3.uri_boolean(path, "nolock", 0))
+        return SQLITE_CANTOPEN;
     db->reads_stale = sqlite3.uri_boolean(path, "stale", 0);
     db->pages = malloc(PAGES_MAX * PAGE);
     db->unsent = malloc(UNSENT_BYTES_MAX + sizeof(Request));

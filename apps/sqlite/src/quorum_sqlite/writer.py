@@ -39,7 +39,7 @@ class Turn:
 
     granted: Event = field(factory=Event)
     active_at: float = 0.0
-    """When the transaction has last read or written a page."""
+    """When the transaction has last read a page, or changed a row."""
 
 
 @frozen
@@ -267,9 +267,9 @@ class Writer:
     def _repair_steps(self) -> list[list[Any]]:
         """Supply the pages that other servers want, and ask for those that are damaged here."""
         state, file, steps = self.machine.state, self.machine.file, []
-        pages = {number: file.read(number) for number in state.wanted[:PART_PAGES_MAX]}
-        if sound := {number: page for number, page in pages.items() if page != DAMAGED}:
-            steps.append([Step.REPAIR, state.id, sound])
+        pages = [(number, since, file.read(number)) for number, since in state.wanted.items()]
+        if sound := [(number, since, page) for number, since, page in pages if page != DAMAGED]:
+            steps.append([Step.REPAIR, sound])
         damaged = [number for number in file.damaged - set(state.wanted) if number < state.count]
         if damaged and len(state.wanted) < PAGES_MAX:
             log.error(
