@@ -79,6 +79,25 @@ def test_a_write_in_parts_is_atomic(tmp_path, way):
     assert content(second.view()) == [b"part"] * 3
 
 
+def test_checkpoints_do_not_copy_the_staged_pages_again_and_again(tmp_path):
+    """That made the import of a large file take quadratic time. A crash may leave garbage."""
+    machine = opened(tmp_path)
+    for part in range(9):
+        write(machine, b"", b"1", {part: b"part"}, count=10, part=part, parts=10)
+        machine.sync(part + 1)
+        (file,) = tmp_path.glob("staged-*")
+        assert file.stat().st_size // PAGE == part + 1
+        assert (tmp_path / "checkpoint").stat().st_size < 2 * PAGE
+        if part == 4:
+            file.write_bytes(file.read_bytes() + b"torn")
+            machine = opened(tmp_path)
+    machine = opened(tmp_path)
+    write(machine, b"", b"1", {9: b"part"}, count=10, part=9, parts=10)
+    machine.sync(10)
+    assert content(opened(tmp_path).view()) == [b"part"] * 10
+    assert not list(tmp_path.glob("staged-*"))
+
+
 def test_a_view_keeps_its_pages(tmp_path):
     """The file is changed, cut, grown and replaced under it."""
     machine = opened(tmp_path)

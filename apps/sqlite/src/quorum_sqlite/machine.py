@@ -21,7 +21,7 @@ import cbor2
 from attrs import asdict, define, field
 
 from quorum import Entries, OnDisk, StateMachine, StorageError, UnsupportedFormat
-from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, PageMap, Patches, View, patched
+from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, Patches, StagedPages, View, patched
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
 from quorumkit.system import sync_directory, sync_file
 
@@ -127,13 +127,13 @@ class PageMachine(StateMachine, OnDisk):
         if part != (state.staged_parts if id == state.staged_id else 0):
             return
         if part == 0:
-            self._staged = PageMap(self.directory)
+            self._staged = StagedPages(self.directory)
         for number, patches in changes.items():
             self._staged[number] = patched(self.page(number), patches)
         state.staged_id, state.staged_parts = id, part + 1
         if state.staged_parts < parts:
             return
-        staged, self._staged = self._staged, PageMap(self.directory)
+        staged, self._staged = self._staged, StagedPages(self.directory)
         for number in staged:
             self.file.change(number, staged[number])
         for number in range(state.count, count):
@@ -158,12 +158,15 @@ class PageMachine(StateMachine, OnDisk):
         for path in chain(directory.glob("incoming*"), directory.glob("journal-*")):
             path.unlink(missing_ok=True)
         if not checkpoint.exists():
-            self.state, self._staged = State(), PageMap(directory)
+            self.state, self._staged = State(), StagedPages(directory)
             self.file = PageFile(directory / "database")
             return 0
         _verify(checkpoint)
         pages = _split(_chunks_of(checkpoint))
-        header, self.state, self._staged = self._read_header(pages)
+        header, self._staged = _read_header(pages), StagedPages(directory)
+        self.state = State(**header["state"])
+        if header["staged"]:
+            self._staged.load(header["staged_file"], header["staged"])
         self.file = PageFile(directory / header["file"])
         self.file.write(zip(header["recent"], pages, strict=False), self.state.count)
         return int(header["index"])
@@ -171,46 +174,36 @@ class PageMachine(StateMachine, OnDisk):
     def sync(self, index: int) -> None:
         """See `OnDisk.sync`. Only this thread changes pages, so it reads them without the lock."""
         file, recent, numbers = self.file, self.file.recent, sorted(self.file.recent)
-        header = self._header(index=index, file=file.path.name, recent=numbers)
-        _save(self.directory / "checkpoint", chain(header, (recent[each] for each in numbers)))
+        self._staged.save()
+        staged_file = self._staged.saved_as
+        header = self._header(
+            index=index, file=file.path.name, recent=numbers, staged_file=staged_file
+        )
+        _save(self.directory / "checkpoint", chain([header], (recent[each] for each in numbers)))
         with self.lock:  # a view may still read pages beyond the end
             count = max([self.state.count, *(view.count_in_file for view in file.views)])
         file.write(((number, recent[number]) for number in numbers), count)
         with self.lock:
             file.forget_recent()
-        for path in self.directory.glob("database*"):
-            if path.stem != file.path.name:
+        for path in chain(self.directory.glob("database*"), self.directory.glob("staged-*")):
+            if path.stem not in (file.path.name, staged_file):
                 path.unlink()
 
     def close(self) -> None:
         """Do nothing: the file is closed when its last view ends."""
 
-    def _header(self, **more: Any) -> Iterator[bytes]:
-        """Return the state, padded to whole pages, and then the pages of a staged write."""
-        staged, numbers = self._staged, list(self._staged)
-        data = cbor2.dumps({"state": asdict(self.state), "staged": numbers, **more})
+    def _header(self, **more: Any) -> bytes:
+        """Return the state and the numbers of the staged pages, padded to whole pages."""
+        data = cbor2.dumps({"state": asdict(self.state), "staged": list(self._staged), **more})
         data = MAGIC + len(data).to_bytes(8) + data
-        return chain([data + bytes(-len(data) % PAGE)], (staged[number] for number in numbers))
+        return data + bytes(-len(data) % PAGE)
 
-    def _read_header(self, pages: Iterator[bytes]) -> tuple[dict[str, Any], State, PageMap]:
-        data, start = next(pages), len(MAGIC) + 8
-        if not data.startswith(MAGIC):
-            raise UnsupportedFormat(
-                "this state is not of this release of quorumkit-sqlite: export it with the release "
-                "that wrote it, and use `quorum-sqlite import`"
-            )
-        end = start + int.from_bytes(data[len(MAGIC) : start])
-        data += b"".join(islice(pages, (end - 1) // PAGE))
-        header, staged = cbor2.loads(data[start:end]), PageMap(self.directory)
-        for number in header["staged"]:
-            staged[number] = next(pages)
-        return header, State(**header["state"]), staged
-
-    # Snapshots: the header, and then all pages.
+    # Snapshots: the header, the pages of a staged write, and then all pages of the database.
 
     def snapshot(self) -> Iterator[bytes]:
         """See `StateMachine.snapshot`. The iterator raises `OSError` at a damaged page."""
-        return map(_undamaged, chain(self._header(), self._all_pages(self.view())))
+        staged = map(self._staged.__getitem__, list(self._staged))
+        return map(_undamaged, chain([self._header()], staged, self._all_pages(self.view())))
 
     state_digest = snapshot
 
@@ -231,7 +224,10 @@ class PageMachine(StateMachine, OnDisk):
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `StateMachine.restore_chunks`. Open transactions go on with the old file."""
         pages = _split(chunks)
-        _, state, staged = self._read_header(pages)
+        header, staged = _read_header(pages), StagedPages(self.directory)
+        state = State(**header["state"])
+        for number in header["staged"]:
+            staged[number] = next(pages)
         PageFile(self.directory / "incoming").write(enumerate(pages), state.count)
 
         def install() -> None:
@@ -243,6 +239,18 @@ class PageMachine(StateMachine, OnDisk):
                 self.on_change()
 
         return install
+
+
+def _read_header(pages: Iterator[bytes]) -> dict[str, Any]:
+    data, start = next(pages), len(MAGIC) + 8
+    if not data.startswith(MAGIC):
+        raise UnsupportedFormat(
+            "this state is not of this release of quorumkit-sqlite: export it with the release "
+            "that wrote it, and use `quorum-sqlite import`"
+        )
+    end = start + int.from_bytes(data[len(MAGIC) : start])
+    data += b"".join(islice(pages, (end - 1) // PAGE))
+    return dict(cbor2.loads(data[start:end]))
 
 
 def _undamaged(chunk: bytes) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -12,7 +13,7 @@ from weakref import WeakSet, finalize
 from zlib import crc32
 
 from quorum_sqlite.protocol import PAGE
-from quorumkit.system import sync_file
+from quorumkit.system import sync_directory, sync_file
 
 ZEROS: Final = bytes(PAGE)
 
@@ -106,6 +107,41 @@ class PageMap:
             finalize(self, os.close, self._descriptor)
         _write_all(self._descriptor, page + _checksum(number, page), place)
         self._pages[number] = place
+
+
+class StagedPages(PageMap):
+    """The pages of a write whose last part has not yet arrived. Each of them is set only once.
+
+    The parts of a large write span many checkpoints. Each checkpoint appends only the new pages to
+    one file, because copying all of them each time would take quadratic time.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.saved_as: str | None = None
+        """The name of that file, once it exists."""
+        self._saved = 0
+
+    def save(self) -> None:
+        """Make all pages durable."""
+        if self._saved == len(self):
+            return
+        self.saved_as = self.saved_as or f"staged-{os.urandom(8).hex()}"
+        with (self._directory / self.saved_as).open("ab") as file:
+            for number in islice(self, self._saved, None):
+                page = self[number]
+                file.write(page + _checksum(number, page))
+            file.flush()
+            sync_file(file.fileno())
+        sync_directory(self._directory)
+        self._saved = len(self)
+
+    def load(self, name: str, numbers: Iterable[int]) -> None:
+        """Add the pages of a saved file. One that is damaged will be repaired like any other."""
+        with (self._directory / name).open("rb") as file:
+            for number in numbers:
+                page, checksum = file.read(PAGE), file.read(_CHECKSUM.size)
+                self[number] = page if checksum == _checksum(number, page) else DAMAGED
 
 
 def _checksum(number: int, page: bytes) -> bytes:

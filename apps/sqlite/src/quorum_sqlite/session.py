@@ -34,6 +34,9 @@ from quorum_sqlite.writer import Batch, Turn, Writer
 COMMIT_SECONDS_MAX = 30.0
 """The outcome of a commit is unknown if this server has got nothing committed for so long."""
 
+APPLY_SECONDS_PER_PAGE: Final = 0.0005
+"""A commit waits so much longer for each page, because its last entry applies all of them."""
+
 REPAIR_SECONDS_MAX = 5.0
 """A read waits so long for the repair of a damaged page."""
 
@@ -301,7 +304,8 @@ class Session:
     def _has_ended(self, batch: Batch) -> bool:
         began = monotonic()
         while not batch.ended.wait(WAITING_SECONDS):
-            if monotonic() > max(began, self._writer.progress_at) + COMMIT_SECONDS_MAX:
+            limit = COMMIT_SECONDS_MAX + APPLY_SECONDS_PER_PAGE * len(batch.numbers or ())
+            if monotonic() > max(began, self._writer.progress_at) + limit:
                 return False
             self._reply(WAITING)
         return True
