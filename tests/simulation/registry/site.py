@@ -290,6 +290,11 @@ class Agent(Catalog):
         await self._composed.leave()
 
     @property
+    def raft(self) -> quorum.Server | None:
+        """Its Raft server, once that runs."""
+        return self._composed.raft
+
+    @property
     def anti_entropy(self) -> AntiEntropy:
         """The services and checks that are registered with it."""
         return self._composed.part(Registrar).anti_entropy

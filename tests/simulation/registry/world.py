@@ -99,8 +99,8 @@ class World:
         """Kill the process of an agent."""
         process, site.process = site.process, None
         if process is not None:
-            if site.agent is not None and site.agent.node.raft is not None:
-                simulate_crash(site.agent.node.raft)
+            if site.agent is not None and site.agent.raft is not None:
+                simulate_crash(site.agent.raft)
             site.forget()
             process.kill()
             self._check(process)
