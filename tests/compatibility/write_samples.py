@@ -1,4 +1,4 @@
-"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.3`.
+"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.4`.
 
 Never do that for a release that is published; see `docs/contributing/compatibility.md`.
 """
@@ -72,12 +72,17 @@ def settings_of(folder: Path, name: str, **more: Any) -> catalog.AgentConfig:
 
 
 async def write_quorum(folder: Path) -> None:
-    """Write one sale into a snapshot, and one into the journal after it."""
+    """Write one sale into a snapshot, and one into the journal after it.
+
+    The directory is copied while the server runs, because a clean stop takes another snapshot.
+    """
     for name, kind in SHOPS.items():
-        async with open_shop(folder, name) as shop:
+        async with open_shop(folder / "running", name) as shop:
             await shop.do(kind.sell, "pear", 3)
             await shop.server.take_snapshot()
             await shop.do(kind.sell, "plum", 2)
+            shutil.copytree(folder / "running" / name, folder / name)
+    shutil.rmtree(folder / "running")
 
 
 async def write_catalog(folder: Path) -> None:
