@@ -65,7 +65,7 @@ class Workers(Query[tuple[Worker, ...]]):
 GPUS = Feature("gpus", [WORKERS], [Offer, Claim], [Workers])
 
 
-async def stay_listed(node: catalog.aio.Registry | catalog.Registry, worker: Worker) -> None:
+async def stay_listed(node: "catalog.aio.Registry | catalog.Registry", worker: Worker) -> None:
     """Keep the worker's row, and write it again after a long outage."""
     while True:
         with suppress(catalog.RowLost):

@@ -64,6 +64,7 @@ def test_each_error_is_in_the_reference():
         for package in ("quorum", "rumor", "catalog")
         for name, one in vars(import_module(f"{package}.errors")).items()
         if isinstance(one, type) and issubclass(one, Exception)
+        if one.__module__ != "quorumkit.errors"  # these only add the outcome to a message
     }
     for owner in public.values():
         for one in [owner, *(vars(owner).values() if isinstance(owner, type) else ())]:

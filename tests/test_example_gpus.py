@@ -20,7 +20,7 @@ from examples.gpus import GPUS, Claim, Offer, Worker, Workers
 EXAMPLE = Path(gpus.__file__)
 
 RUN_A_WORKER = """
-import asyncio, sys
+import asyncio
 from catalog import AgentConfig
 from catalog.aio import connect_node, open_node
 from examples.gpus import GPUS, Claim, Workers, main
@@ -36,6 +36,24 @@ async def run():
             worker.cancel()
 
 asyncio.run(run())
+"""
+
+RUN_UNDER_TRIO = """
+import sys, trio
+from catalog import AgentConfig, connect_node, open_node
+from examples.gpus import GPUS, Claim, Worker, Workers, stay_listed
+
+async def run():
+    async with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
+        async with connect_node(server.address) as client, trio.open_nursery() as nursery:
+            nursery.start_soon(stay_listed, client, Worker("w", "h100"))
+            async for free in client.watch(Workers(free="h100")):
+                if free:
+                    break
+            assert "w" == (await client.do(Claim("h100", "train"))).name
+            nursery.cancel_scope.cancel()
+
+trio.run(run)
 print(*sorted(sys.modules))
 """
 
@@ -53,9 +71,17 @@ def test_it_is_short_and_uses_only_public_names():
 
 
 @pytest.mark.long
+def test_a_server_a_worker_and_a_client_run_on_sockets():
+    """The worker is the example's `main`, under asyncio."""
+    subprocess.run(
+        [sys.executable, "-c", RUN_A_WORKER], timeout=60, check=True, cwd=EXAMPLE.parent.parent
+    )
+
+
+@pytest.mark.long
 def test_a_process_that_runs_it_loads_no_feature():
-    """A server, a worker and a client run on sockets, without the standard registry."""
-    line = [sys.executable, "-c", RUN_A_WORKER]
+    """The kernel needs nothing of the standard registry. Only `catalog.aio` imports both."""
+    line = [sys.executable, "-c", RUN_UNDER_TRIO]
     done = subprocess.run(
         line, capture_output=True, text=True, timeout=60, check=False, cwd=EXAMPLE.parent.parent
     )

@@ -146,7 +146,8 @@ async def keep(address: str, cpu: Callable[[], float], options: argparse.Namespa
 def main(arguments: list[str]) -> None:
     """Run one measurement against a server in another process."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=["watch", "keep", "serve"])
+    parser.add_argument("part", nargs="?", choices=["watch", "keep", "serve"], default="watch")
+    parser.add_argument("--quick", dest="clients", action="store_const", const=2, help="2 clients")
     parser.add_argument("--ttl", type=float, default=10.0, help="of the rows, in seconds")
     parser.add_argument("--clients", type=int, help="by default 50 for watch, and 100 for keep")
     options = parser.parse_args(arguments)

@@ -73,8 +73,14 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
 
     done = subprocess.run(line, capture_output=True, text=True, check=True)
 
-    heavy = ("quorum.trio", "rumor.trio", "catalog.node.running", "catalog.node.server")
-    sessions = {"quorum.trio", "quorum.calls.retry", "quorum.calls.session"}
+    heavy = (
+        "quorum.trio",
+        "quorum.calls",
+        "rumor.trio",
+        "catalog.node.running",
+        "catalog.node.server",
+    )
+    sessions = {"quorum.calls", "quorum.calls.retry", "quorum.calls.session"}
     assert sessions == {name for name in done.stdout.split() if name.startswith(heavy)}
 
 

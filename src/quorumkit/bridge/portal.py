@@ -236,9 +236,7 @@ class TrioThread:
                 self._users -= 1
                 if self._users == 0:
                     self._started = None
-                    started.add_done_callback(
-                        lambda _: _has_ended(started) or started.result().end()
-                    )
+                    started.add_done_callback(_end_if_running)
 
     def _start(self) -> Future[Portal]:
         started: Future[Portal] = Future()
@@ -270,6 +268,11 @@ class TrioThread:
             portal = started.result()
             portal.call_soon(lambda: portal.nursery.start_soon(portal.exit_blocks))
             thread.join(EXIT_SECONDS)
+
+
+def _end_if_running(started: Future[Portal]) -> None:
+    if not _has_ended(started):
+        started.result().end()
 
 
 def _has_ended(started: Future[Portal]) -> bool:

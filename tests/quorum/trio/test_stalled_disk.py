@@ -57,7 +57,12 @@ async def counters(make_link=None, **options):
             await replica.server.wait_leader()
             await replica.do(Counter.add, 0)
         replicas.sort(key=lambda replica: not replica.server.is_leader)
-        yield replicas, [disks[replica.server.id] for replica in replicas]
+        try:
+            yield replicas, [disks[replica.server.id] for replica in replicas]
+        except BaseException:
+            for disk in disks.values():  # otherwise a failed test could hang while a server stops
+                disk.hangs = False
+            raise
         nursery.cancel_scope.cancel()
 
 

@@ -19,6 +19,8 @@ from catalog.rpc.codec import Encoded
 from catalog.store.command import Command
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
+from catalog.store.write_groups import GROUP_WRITES_MAX, Writes
+from quorum.machine.session_requests import command_request
 from tests.catalog.stores import COMMANDS
 
 __all__ = ["Extremes", "Impossible"]
@@ -63,7 +65,10 @@ class Extremes:
             Impossible: the type's constructor accepted none of many values.
 
         """
-        if attrs.has(kind):
+        if kind is Writes:  # each entry needs an envelope of its own
+            entries = self.draw(tuple[Encoded, ...])[:GROUP_WRITES_MAX]
+            return Writes(entries, tuple(command_request(1, 1, 1, b"") for _ in entries))
+        if attrs.has(kind) and kind is not Encoded:
             return self._instance(kind)
         return self._random.choice(self._candidates(kind))
 
