@@ -113,14 +113,14 @@ class CommandMethod:
         return list(inspect.signature(self.method).parameters).index(self.moment or "") - 1
 
     def call_within(self, moment: Moment, target: Any, args: Any, kwargs: dict[str, Any]) -> Any:
-        """Call the method from within another command, and pass that command's `Moment` on."""
-        if (name := self.moment) is not None:
-            position = self._moment_position
-            if position >= len(args):
-                if kwargs.get(name, NOW) is NOW:
-                    kwargs[name] = moment
-            elif args[position] is NOW:
-                args = (*args[:position], moment, *args[position + 1 :])
+        """Call a method that takes a `Moment`, and pass that of the running command on."""
+        name, position = self.moment, self._moment_position
+        assert name is not None
+        if position >= len(args):
+            if kwargs.get(name, NOW) is NOW:
+                kwargs[name] = moment
+        elif args[position] is NOW:
+            args = (*args[:position], moment, *args[position + 1 :])
         return self.method(target, *args, **kwargs)
 
     @cached_property
@@ -244,9 +244,10 @@ class CommandMethod:
     def _are_plain(self, arguments: Mapping[str, Any]) -> bool:
         """Return whether these are all the arguments, and none needs a conversion or a check."""
         forms = self._forms
-        return list(arguments) == list(forms) and all(
-            map(Form.is_plain, forms.values(), arguments.values())
-        )
+        for name, value in arguments.items():
+            if name not in forms or not forms[name].is_plain(value):
+                return False
+        return len(arguments) == len(forms)
 
     def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
         if SCALARS.issuperset(map(type, arguments.values())):
@@ -404,13 +405,14 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
 
     @wraps(known.method)
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if (running := RUNNING.get()) is not None:
-            return known.call_within(running.moment, self, args, kwargs)
-        if is_served(self):
+        running = RUNNING.get()
+        if running is None and is_served(self):
             raise TypeError(
                 f"{known} was called directly on an object that a server holds, so the other "
                 f"servers would never see the change: write `replica.do({known}, ...)`"
             )
+        if running is not None and known.moment is not None:
+            return known.call_within(running.moment, self, args, kwargs)
         return known.method(self, *args, **kwargs)
 
     return guarded

@@ -32,6 +32,7 @@ BLOCK: Final = 2048
 LOCAL: Final = "quorum.local"
 """A key in the metadata of an attrs field. Such a field is never stored or sent."""
 
+_STRINGS: Final = (str, bytes, bytearray)
 _SEQUENCES: Final = (list, tuple, deque)
 _DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
 
@@ -67,12 +68,14 @@ def has_more_values(root: object, limit: int) -> bool:
     waiting: list[Any] = [root]
     while waiting and limit >= 0:
         value = waiting.pop()
-        if isinstance(value, str | bytes | bytearray):
+        if isinstance(value, _STRINGS):
             limit -= len(value) // _BYTES_PER_VALUE
-        parts = _parts(value)
-        limit -= len(parts)
-        if limit >= 0:
-            waiting.extend(parts)
+        # Most values are scalars or the items of a dict, and `_parts` is slow to find that out.
+        if type(value) not in SCALARS:
+            parts = value if type(value) is tuple else _parts(value)
+            limit -= len(parts)
+            if limit >= 0:
+                waiting.extend(parts)
     return limit < 0
 
 

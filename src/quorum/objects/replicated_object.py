@@ -206,14 +206,16 @@ class Replicated(StateMachine, Generic[S]):
 
         """
         wanted = command_of(method)
-        _, found, _ = self._commands.get(".".join((*path, wanted.name)), (path, None, ""))
+        found = self._commands.get(wanted.name_at(path))
+        if found is not None and found.command.method is wanted.method:
+            return found.command
         kind = type(part_of(self.state, path))
-        if found is None or not (found.method is wanted.method or _inherits(kind, wanted)):
+        if found is None or not _inherits(kind, wanted):
             raise TypeError(
                 f"{wanted} is not a command of {kind.__name__}; if a field has it, ask that one, "
                 f"`replica.part(lambda it: it.field).do({wanted}, ...)`"
             )
-        return found
+        return found.command
 
     def find_by_name(self, name: str) -> tuple[Path, CommandMethod]:
         """Return the path and the command for a name in the log, or raise TypeError."""

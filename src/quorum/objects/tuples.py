@@ -32,7 +32,7 @@ TUPLE_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items
 
 def dumps_with_tuples(plain: Any) -> bytes:
     """Encode a converted value, and mark each `UntypedTuple` in it."""
-    if isinstance(plain, list | tuple | dict):
+    if isinstance(plain, (list, tuple, dict)):
         return cbor2.dumps(plain, encoders=_UNTYPED_ENCODERS)
     return cbor2.dumps(plain)  # faster without `encoders`
 
