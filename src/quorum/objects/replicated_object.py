@@ -102,13 +102,12 @@ class Replicated(StateMachine, Generic[S]):
             ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
 
         """
-        fields = self._fields_of(state)
-        if not _has_fields(fields):
+        if not _has_fields(state):
             raise ConfigError(
                 f"{state!r:.100} has no fields to make a snapshot of: give an object "
                 f"of an attrs class, a dataclass or a pydantic model"
             )
-        protect_defaultdicts(fields)
+        protect_defaultdicts(state)
         self.state: S = state
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self._initial = state
@@ -133,7 +132,7 @@ class Replicated(StateMachine, Generic[S]):
             command.check()
             schemas[name] = command.arguments_schema
             schemas[result_key(name)] = command.result_schema
-        self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
+        self._snapshots = ObjectSnapshots(state, self.state_type, schemas)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
         self._encoded_schemas = encode_schemas(self.schemas)
@@ -192,9 +191,6 @@ class Replicated(StateMachine, Generic[S]):
         """Return whether this is the object or one of its parts, now or before a snapshot."""
         states = (self.state, self._initial)
         return any(part_of(state, path) is target for state in states for path in self.paths)
-
-    def attach(self, replica: Any, start: Callable[..., None]) -> None:
-        """A hook for subclasses: gets this machine's `Replica`, and `start` to run tasks."""
 
     def find(self, path: Path, method: Callable[..., Any]) -> CommandMethod:
         """Return the command for `method` of the object at this field path.
@@ -271,7 +267,7 @@ class Replicated(StateMachine, Generic[S]):
     @cached_property
     def _parse_as_in_0_3(self) -> Callable[[bytes], ActiveSchema]:
         """Like `_parse_schemas`, for the schemas that the user's class has with quorumkit 0.3."""
-        annotation = _generic_class(self._fields_of(self._initial))
+        annotation = _generic_class(self._initial)
         schemas = {**self.schemas, STATE: Schema.of_type(annotation, as_in_0_3=True)}
         for name, (path, command, _) in self._commands.items():
             if command.name in added_after_0_3(type(part_of(self._initial, path))):
@@ -369,10 +365,6 @@ class Replicated(StateMachine, Generic[S]):
         return partial(self._install, *self._snapshots.read(chunks))
 
     # Helpers.
-
-    def _fields_of(self, state: S) -> object:
-        """Return the object whose fields are the state in memory."""
-        return state
 
     def _install(self, state: S, schema: ActiveSchema | None) -> None:
         self.state, self.schema, self._former = state, schema, None

@@ -417,7 +417,6 @@ async def open_replica(
         session = LocalClient(server, machine, random or Random(), claims, bytes_max)
         nursery.start_soon(session.keep_watches_current)
         await nursery.start(activate_release, server, machine)
-        machine.attach(Replica(session), nursery.start_soon)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
         accept_clients(server, links, machine)

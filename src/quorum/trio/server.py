@@ -6,7 +6,7 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from functools import partial
 from logging import WARNING
@@ -82,10 +82,6 @@ class Server:
         self._meters = {"do": CallMeter(), "read": CallMeter()}
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
         """A hook for `catalog`, which manages the members itself, to amend `statistics`."""
-        self.before_proposal: Callable[[bytes], None] | None = None
-        """A hook that sees each command of `propose` first, and may raise to refuse it."""
-        self.before_upgrade: Callable[[], Awaitable[object]] | None = None
-        """A hook that is awaited before `upgrade`, and may raise to refuse it."""
 
     # Requests.
 
@@ -96,8 +92,6 @@ class Server:
         `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
         `Config.command_bytes_max`.
         """
-        if self.before_proposal is not None:
-            self.before_proposal(command)
         return succeeded(await self._pending.propose(command).wait())
 
     def submit(self, command: bytes) -> Waiter:
@@ -256,8 +250,6 @@ class Server:
         await self._upgrade(version, founding=False)
 
     async def _upgrade(self, version: int, *, founding: bool) -> None:
-        if self.before_upgrade is not None:
-            await self.before_upgrade()
         await upgrade(self._loop, version, founding=founding)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
