@@ -35,7 +35,7 @@ def schema_outlives_the_upgrade(patch):
     patch.setattr(Replicated, "upgrade", lambda self, version: setattr(self, "active", version))
 
 
-@broken(Named(f"{TESTS}::test_nothing_new_is_written_before_the_upgrade"))
+@broken(Named(f"{TESTS}::test_a_server_that_has_applied_nothing_waits_for_the_active_schema"))
 def call_encoded_before_replay(patch):
     """Encodes a call before the restarted server knows the active schema."""
 

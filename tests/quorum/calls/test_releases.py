@@ -43,6 +43,7 @@ from quorum.calls.retry import retry
 from quorum.machine import session_snapshot
 from quorum.objects.commands import command_of
 from quorum.objects.object_snapshot import plain_fields
+from quorum.trio.server import simulate_crash
 from quorumkit.nursery import background_tasks
 
 NAMES = ("ann", "bob", "cem")
@@ -193,6 +194,19 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
         return sessions, cbor2.loads(state)["schema"], cbor2.dumps(plain_fields(state))
 
     assert await stored("bob") == await stored("ann")
+
+
+async def test_a_server_that_has_applied_nothing_waits_for_the_active_schema(
+    cluster, autojump_clock
+):
+    """Without the record of its applied entries, as after quorumkit 0.3, it starts out empty."""
+    simulate_crash(cluster.replicas["ann"].server)
+    await cluster.stop("ann")
+    await cluster.storages["ann"].save_applied(b"")
+    ann = await cluster.start(New, "ann")
+
+    with pytest.raises(ValueError, match=r"`job.priority` = 5 for New.add is new"):
+        await ann.do(New.add, NewJob("a", priority=5))
 
 
 async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, autojump_clock):
