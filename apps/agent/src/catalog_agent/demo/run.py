@@ -7,6 +7,7 @@ stopped and all files are removed before the result is printed.
 from __future__ import annotations
 
 import json
+import logging
 import signal
 import sys
 from collections.abc import AsyncIterator
@@ -54,6 +55,8 @@ def run(options: Options) -> int:
         Failure: the directory cannot be used; nothing was started.
 
     """
+    # The demo kills agents on purpose. Its clients' warnings about that would break up the display.
+    logging.getLogger("catalog").setLevel(logging.ERROR)
     return trio.run(_main, options)
 
 
