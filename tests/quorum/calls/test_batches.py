@@ -26,7 +26,7 @@ from quorum.objects.replicated_object import with_sessions
 from quorum.remote import protocol, service
 from quorum.testing import simulate
 from quorum.testing.cluster import open_cluster
-from tests.quorum.calls.test_slow_calls import MAY_END, Sales, parts, sales
+from tests.quorum.calls.test_slow_calls import MAY_END, RUNS, Sales, parts, sales
 from tests.quorum.remote.test_client import current_connection
 
 MARK: ContextVar[int] = ContextVar("mark", default=0)
@@ -364,22 +364,23 @@ async def test_a_write_at_a_follower_does_not_wait_for_the_commit_delay(autojump
 
 
 async def test_a_slow_query_does_not_hold_the_others_of_its_batch(tmp_path):
-    """The slow one ends only after the quick one has its answer."""
+    """The queries run in any order. The second to run ends only when the first has its answer."""
 
-    async def quick(client):
-        rows = await client.read(Sales.rows)
+    async def ask(client):
+        await client.read(Sales.slow_the_second_time)
         was_held = MAY_END.is_set()
         MAY_END.set()
-        return rows, was_held
+        return was_held
 
+    RUNS.clear()
     MAY_END.clear()
     timer = threading.Timer(20, MAY_END.set)
     timer.start()
     async with sales(tmp_path) as (_, client):
-        outcomes = await together((client.read, Sales.report), (quick, client))
+        outcomes = await together((ask, client), (ask, client))
     timer.cancel()
     timer.join()
-    assert outcomes == [7, ([("red", 1)], False)]
+    assert sorted(outcomes) == [False, True]
 
 
 def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone():

@@ -43,6 +43,11 @@ class Sales:
         MAY_END.wait(30)
         return 7
 
+    def slow_the_second_time(self) -> None:
+        RUNS.append("query")
+        if len(RUNS) == 2:
+            MAY_END.wait(30)
+
     def rows(self) -> list[tuple[str, int]]:
         return self.sales
 
