@@ -60,6 +60,8 @@ RAFT = quorum.Config(
 CALM_SECONDS = 45.0
 """The length of the quiet phase, enough for sessions to expire and for anti-entropy to run."""
 PROGRESS_SECONDS = 15.0
+CATCH_UP_MILLISECONDS = 100
+"""How long the followers may need at the end to apply an entry that the leader has just applied."""
 
 
 @define
@@ -322,7 +324,16 @@ class Trial:
             raise Violation("Linearizability", f"nothing explains what was seen of {key}")
 
     def check_servers(self, agents: list[Agent]) -> None:
-        """All servers have the same catalog."""
+        """All servers have the same catalog.
+
+        The leader stores coordinates every few seconds even in a quiet cluster, so its last entry
+        may still be on the way to the followers.
+        """
+        stores = [agent.replica.store for agent in agents if agent.replica is not None]
+        for _ in range(CATCH_UP_MILLISECONDS):
+            if all(store.applied == self.observer.truth.applied for store in stores):
+                break
+            self.world.run(0.001)
         for agent in agents:
             if agent.replica is not None:
                 registry = agent.replica.store
