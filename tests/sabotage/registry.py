@@ -118,7 +118,7 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
 # --- reading ----------------------------------------------------------------------------------
 
 
-@broken(RegistryRuns("Linearizability"))
+@broken(RegistryRuns("Linearizability", first=2))
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     """A server answers a default read with what this server has, as if it were the newest."""
     prepare = StoreReplica._prepare
@@ -377,6 +377,7 @@ def triggers_of_a_new_feature_run_early(patch: pytest.MonkeyPatch) -> None:
     def sabotaged(store: ReplicatedStore, recorded: Any) -> None:
         with pytest.MonkeyPatch.context() as inner:
             inner.setattr(ReplicatedStore, "version", lambda *_: 1)
+            inner.setattr(store, "active", None)  # so that each table counts as recorded
             set_versions(store, recorded)
 
     patch.setattr(ReplicatedStore, "_set_versions", sabotaged)
