@@ -49,6 +49,7 @@ def running(*words, **variables):
             process.kill()
 
 
+@pytest.mark.long
 def test_the_registry_runs_in_one_process():
     """The second command is refused with its own sentence."""
     assert f"```text\n{run('first.py')}```" in PAGE

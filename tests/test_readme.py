@@ -108,6 +108,7 @@ def test_every_setting_and_error_named_in_the_docs_exists():
         assert any(hasattr(module, error) for module in (quorum, catalog, builtins)), error
 
 
+@pytest.mark.long
 def test_the_program_about_access_control_is_denied_one_key():
     """The example named tokens runs as written."""
     page = (ROOT / "docs" / "access-control.md").read_text()

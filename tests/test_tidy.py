@@ -69,6 +69,7 @@ def test_linters_report_no_problems(command):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.lint
 def test_functions_are_short():
     """Functions fit on a screen; their documentation may be long."""
     too_long = []
@@ -118,6 +119,7 @@ def import_cycle(*roots: Path) -> list[str]:
     return []
 
 
+@pytest.mark.lint
 def test_no_files_import_each_other_in_a_circle():
     """This holds for the library and the applications, also for type checking alone."""
     assert [] == import_cycle(ROOT / "src", *ROOT.glob("apps/*/src"))
@@ -195,6 +197,7 @@ def test_cores_and_simulators_are_deterministic(patterns, allowed):
     assert [] == [each for paths in found for path in paths for each in impurities(path, allowed)]
 
 
+@pytest.mark.lint
 def test_every_test_says_what_fact_it_shows():
     """Each test has a docstring."""
     assert [] == [

@@ -45,6 +45,7 @@ async def test_a_restored_node_is_critical_until_gossip_knows_it(autojump_clock)
         assert {"s1": Status.PASSING, "c1": Status.PASSING} == health()
 
 
+@pytest.mark.long
 async def test_an_abandoned_restore_leaves_nothing_behind(autojump_clock):
     """Its chunks are in no backup, and expire on all servers although nothing else is written."""
     backup = await backup_with_a_client()

@@ -45,6 +45,7 @@ def test_a_seed_is_one_run():
     assert (one.digest, one.counts) == (two.digest, two.counts)
 
 
+@pytest.mark.long
 def test_the_command_counts_what_happened(capsys):
     """The output is one JSON object, and the exit code is 0 without violations."""
     assert 0 == main(["--seeds", "1", "--first", "3", "--length", "5", "--json"])

@@ -12,7 +12,7 @@ from tests.simulation.platform.run import run
 from tests.simulation.platform.steps import STARTS, STEPS
 
 
-@pytest.mark.parametrize("seed", [1, 3])
+@pytest.mark.parametrize("seed", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_a_few_seeds_break_no_guarantee(seed):
     """Servers are replaced, and the cluster is scaled."""
     assert run(seed).violation is None

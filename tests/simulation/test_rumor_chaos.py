@@ -31,6 +31,7 @@ def test_invariants_hold(sweep: Report) -> None:
     assert [] == [str(finding) for finding in sweep.violations]
 
 
+@pytest.mark.long
 def test_invariants_hold_by_fresh_seeds(run_seed: int) -> None:
     """The seeds are derived from the seed of this test run."""
     for seed in (2 * run_seed + 1_000, 2 * run_seed + 1_001):

@@ -33,6 +33,7 @@ def everybody_is_seen(running):
         assert presence.online == set(running), f"{name} sees {sorted(presence.online)}"
 
 
+@pytest.mark.long
 def test_an_application_that_handles_all_events_converges():
     """Its view converges after any faults."""
     simulate(Presence, outcome=everybody_is_seen, seeds=range(5))

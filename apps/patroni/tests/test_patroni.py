@@ -225,6 +225,7 @@ def test_a_witness_survives_the_signal_that_reloads_patroni(tmp_path):
     assert witness.returncode == 0
 
 
+@pytest.mark.long
 def test_a_missing_driver_is_named():
     """Patroni leaves the choice of a driver to the user, and so installs none."""
     program = (

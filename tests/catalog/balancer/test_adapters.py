@@ -473,6 +473,7 @@ def test_a_request_that_a_proxy_has_got_is_not_repeated(adapter, balancers, prov
     assert ["GET", "POST"] == [one[0] for one in proxy.seen]
 
 
+@pytest.mark.long
 def test_connections_are_reused_until_their_instance_leaves(adapter, agent, balancers, provide):
     """There are more instances than the idle connections that httpx keeps by default."""
     first, *others = servers = [provide(f"i{number}") for number in range(24)]

@@ -60,6 +60,7 @@ def test_an_error_tells_an_outage_from_a_service_without_instances(unused_addres
             port_of(balancers["web"])
 
 
+@pytest.mark.long
 async def test_a_balancer_knows_of_an_outage_that_begins_later(autojump_clock):
     """It keeps its instances without a majority, and its errors say that they may be old."""
     web = Balancer("web")

@@ -132,6 +132,7 @@ async def test_rows_expire_whose_keys_do_not_fit_in_one_entry(autojump_clock):
         assert not await node.read(Names())
 
 
+@pytest.mark.long
 async def test_a_new_ttl_begins_when_all_servers_have_it(autojump_clock):
     """Until then the release can be taken back, and an old leader would take no renewal."""
 
@@ -188,6 +189,7 @@ async def test_a_leader_that_returns_gives_each_row_a_new_period(autojump_clock)
         assert "" == await node.read(Names())
 
 
+@pytest.mark.long
 async def test_a_silent_leader_expires_no_healthy_provider(autojump_clock):
     """The providers run at a follower and at client agents, which may have chosen any server."""
 

@@ -96,6 +96,7 @@ async def test_a_first_start_survives_a_server_that_returns_empty(agents, eventu
     assert sorted(["s1", "s3", name]) == await voters_of(first)
 
 
+@pytest.mark.long
 async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_clock):
     """It began with one server. Two voters never count as safe to stop one."""
     async with open_cluster(FEATURE, servers=1, clients=0) as cluster:
@@ -162,6 +163,7 @@ async def test_a_majority_leaves_at_the_same_moment(autojump_clock, rank):
         assert [staying.name] == await voters_of(staying)
 
 
+@pytest.mark.long
 async def test_a_new_server_is_ready_only_when_it_votes(autojump_clock):
     """It answers reads long before that."""
     async with open_cluster(FEATURE, clients=0) as cluster:
@@ -225,6 +227,7 @@ async def test_the_next_server_can_stop_once_a_wiped_one_is_ready(agents, eventu
 
 
 @pytest.mark.parametrize("raft", [quorum.Config.lan(), quorum.Config.wan()], ids=["lan", "wan"])
+@pytest.mark.long
 async def test_busy_and_idle_servers_are_healthy(autojump_clock, raft):
     """Neither entries on their way nor rare heartbeats count against a server."""
 

@@ -103,6 +103,7 @@ def versions(cluster: Cluster, feature: str = "counters") -> set[int]:
     return {server.db.version(feature) for server in cluster.servers}
 
 
+@pytest.mark.long
 async def test_a_rolling_upgrade_takes_effect_with_the_last_server(autojump_clock):
     """Until then the new command is refused, and new servers behave like the old ones."""
     async with open_cluster(FIRST) as cluster:
@@ -358,6 +359,7 @@ async def test_a_removed_server_that_returns_with_the_old_release_says_what_it_l
         assert [2] * 4 == [server.db.version("counters") for server in cluster.servers]
 
 
+@pytest.mark.long
 async def test_the_last_old_server_does_not_take_an_election_for_its_exclusion(
     autojump_clock, caplog
 ):

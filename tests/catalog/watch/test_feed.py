@@ -87,6 +87,7 @@ async def test_a_subscriber_gets_its_rows_and_then_their_changes(autojump_clock)
 
 
 @pytest.mark.parametrize("changes_max", [2, 1000])
+@pytest.mark.long
 async def test_a_subscription_continues_after_its_server_is_lost(
     autojump_clock, monkeypatch, changes_max
 ):

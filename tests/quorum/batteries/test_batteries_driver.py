@@ -44,6 +44,7 @@ async def apps(nursery, network) -> list[Replica[App]]:
     return [await nursery.start(serve, name) for name in NAMES]
 
 
+@pytest.mark.long
 async def test_a_lock_lets_one_in_at_a_time(apps: list[Replica[App]], network, autojump_clock):
     """Under repeated partitions, fencing tokens increase and lost leases are reported in time."""
     inside: list[str] = []

@@ -82,6 +82,7 @@ def test_leading_restarts_a_failed_job_and_ends_it(run, loop, open_replica, capl
     assert [KeyError] == failures(caplog)
 
 
+@pytest.mark.long
 async def test_a_job_that_returns_runs_once_for_each_holder(autojump_clock):
     """The other server runs it only after the holder is cut off."""
     tokens = []

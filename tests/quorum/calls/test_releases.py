@@ -589,6 +589,7 @@ async def test_the_only_server_migrates_before_its_block_begins(autojump_clock, 
         assert names == ann.peek(lambda it: [job.name for job in it.jobs])
 
 
+@pytest.mark.long
 async def test_a_failed_migration_is_logged_and_not_repeated(cluster, autojump_clock, caplog):
     """Each rehearsal pauses the writes."""
     await cluster.replicas["ann"].do(Old.add, Job("first"))
@@ -597,6 +598,7 @@ async def test_a_failed_migration_is_logged_and_not_repeated(cluster, autojump_c
     assert 1 == caplog.text.count("a migration has failed: LookupError: a name occurs twice")
 
 
+@pytest.mark.long
 async def test_a_corrected_migration_waits_for_the_servers_with_the_old_one(
     cluster, autojump_clock
 ):

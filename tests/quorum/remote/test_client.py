@@ -308,6 +308,7 @@ async def test_tls_admits_members_and_listed_clients_only(servers, tmp_path):
             await read(tls, name)
 
 
+@pytest.mark.long
 async def test_the_command_line_changes_members_through_any_server(servers, capsys):
     """This includes the server that is being removed."""
     await servers.start("abc")

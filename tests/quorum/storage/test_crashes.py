@@ -167,7 +167,7 @@ def test_all_steps_are_found_again() -> None:
         assert EXPECTED[number] == reopened(disk), number
 
 
-@pytest.mark.parametrize("restart_before", [-1, 3])
+@pytest.mark.parametrize("restart_before", [pytest.param(-1, marks=pytest.mark.long), 3])
 def test_a_power_cut_anywhere_loses_nothing_acknowledged(restart_before: int) -> None:
     """Whatever a power cut leaves, a restart finds all steps that returned, and no half step."""
     for operation in faults(restart_before):

@@ -194,6 +194,7 @@ def test_an_assertion_that_the_caller_of_simulate_handles_fails_no_run(simulate)
         assert simulate(work)["interrupted"] > 0
 
 
+@pytest.mark.long
 def test_a_crash_in_a_cleanup_hides_no_failed_assertion(simulate):
     """The cancellation replaces the assertion, also in a task of a nursery."""
     calls = count()

@@ -52,6 +52,7 @@ async def test_the_last_events_of_a_dead_sender_are_found_after_a_long_partition
         assert account == cem.account
 
 
+@pytest.mark.long
 async def test_a_burst_from_all_members_is_delivered_or_reported(autojump_clock):
     """Together they send far more than they remember, on a network that loses datagrams."""
     async with open_cluster() as cluster:

@@ -101,6 +101,7 @@ async def test_acknowledgements_tell_who_got_the_query(autojump_clock: Clock) ->
         assert sorted(answers) == sorted(poll.acknowledged) == ["n1", "n3"]
 
 
+@pytest.mark.long
 async def test_relays_bring_answers_that_get_lost(autojump_clock: Clock) -> None:
     """A quarter of the datagrams is lost: one way loses some answers, five ways hardly any."""
     network = MemoryNetwork(Random(5))

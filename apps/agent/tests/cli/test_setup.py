@@ -76,6 +76,7 @@ def test_a_command_that_changes_an_agent_takes_one_address(line, monkeypatch, ca
     assert "choose one with --agent" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_a_query_does_not_import_the_servers(unused_address):
     """They would double the time of each command."""
     line = [sys.executable, "-X", "importtime", "-m", "catalog_agent", "operator", "peers"]

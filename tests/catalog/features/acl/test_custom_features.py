@@ -276,6 +276,7 @@ async def test_a_transaction_that_loses_its_answer_and_its_permission_is_in_doub
         assert ("a", "b") == await node.with_token(ROOT).read(Names())
 
 
+@pytest.mark.long
 async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
     """After a restart it leads before it has applied its log, so rows seem not to exist."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from catalog import STANDARD, Service, Status, TtlCheck
@@ -15,6 +16,7 @@ from catalog_agent.monitoring import load_overview
 from catalog_agent.registry import FEATURES
 
 
+@pytest.mark.long
 async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clock):
     """One of three servers may fail, and then none."""
     async with open_cluster(*STANDARD, *FEATURES, servers=3, clients=0) as cluster:
