@@ -233,8 +233,13 @@ async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually
 
 @pytest.mark.long
 @pytest.mark.parametrize("are_equal", [False, True])
-async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventually, are_equal):
+async def test_thousands_of_blocked_queries_fit_behind_one_client(
+    agents, eventually, monkeypatch, are_equal
+):
     """All go to a server by one connection; none is refused, and one change answers all."""
+    # On a loaded machine, starting all queries at once can hold up the event loop for seconds. The
+    # server would then count as behind, and end the waiting queries early, as it should.
+    monkeypatch.setattr("catalog.store.replica.BEHIND_SECONDS", PATIENCE)
     count = 2000
     server = await agents.start_server("s1", bootstrap_expect=1)
     await leader_of({"s1": server})
