@@ -14,7 +14,7 @@ from catalog.store.snapshot import HEADER
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
-from quorum.machine.command_code import checksum_of_code
+from quorum.machine.command_code import TRIGGERS_OF, checksum_of_code
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
 from quorum.objects.active_schema import ActiveSchema, release_of, stopped_by_data
@@ -74,7 +74,7 @@ class StoreMachine(StateMachine):
         code = {tag: checksum_of_code([kind.apply], kind) for tag, kind in schema.commands.items()}
         for name, table in schema.tables.items():
             triggers = [trigger for _, trigger in (*table.change_triggers, *table.commit_triggers)]
-            code[f"the triggers of {name}"] = checksum_of_code(triggers)
+            code[TRIGGERS_OF + name] = checksum_of_code(triggers)
         return code
 
     def apply(self, entries: Entries) -> Sequence[int | bytes | WithoutResult]:

@@ -32,6 +32,9 @@ _CONSTANTS: Final = (type(None), Number, str, bytes, Enum, date, timedelta, re.P
 _INITIALIZERS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
 """The methods that run when a command creates an object, although it does not name them."""
 
+TRIGGERS_OF: Final = "the triggers of "
+"""With the name of a table of `catalog`, the key of the checksum of that table's triggers."""
+
 ITEMS_MAX: Final = 1000
 """A larger collection in a global variable is data rather than code, and is left out."""
 
@@ -45,6 +48,17 @@ def command_code_of(machine: StateMachine) -> Mapping[str, int] | None:
         return None
     inner = machine.machine if isinstance(machine, Sessions) else machine
     return getattr(inner, "command_code", None)
+
+
+def edited_code(before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
+    """Return the names of the code that may give old log entries another effect.
+
+    A removed command is not among them, because a server stops at an entry that calls it. But no
+    entry names a trigger, so a server would replay its log without a removed one, and lose rows.
+    """
+    removed_triggers = {name: 0 for name in before if name.startswith(TRIGGERS_OF)}
+    now = {**removed_triggers, **now}
+    return sorted(name for name in now if before.get(name, now[name]) != now[name])
 
 
 def checksum_of_code(functions: Iterable[object], owner: type | None = None) -> int:

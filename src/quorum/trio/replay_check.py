@@ -30,6 +30,7 @@ from quorum.core.events import Recovered, StateDiscarded
 from quorum.core.messages import Digest, Index, Term
 from quorum.errors import MachineFailed
 from quorum.log import log_event
+from quorum.machine.command_code import edited_code
 from quorum.storage.applied_record import AppliedRecord
 from quorum.trio.loop import Loop
 from quorum.trio.recorder import CHANGES_STATE
@@ -112,8 +113,7 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
         gaps.add((recorded.results - loop.digests.position().results) % 2**64)
     if len(gaps) > 1:
         return _differs(proven, applied, "other results")
-    code = loop.recorder.code
-    edited = sorted(name for name in code if record.code.get(name, code[name]) != code[name])
+    edited = edited_code(record.code, loop.recorder.code)
     if edited and _has_unproven_commands(found, proven, applied, record.led_term):
         return (
             f"the code of {', '.join(edited)} was edited, and nothing shows that the commands "

@@ -40,6 +40,7 @@ class Counter:
 COUNTERS = Table("counters", Counter, "name")
 RESETS = Table("resets", Counter, "name")
 MIRROR = Table("mirror", Counter, "name")
+NEGATIVE = Table("negative", Counter, "name")
 
 
 @frozen
@@ -85,9 +86,16 @@ def _mirror(db: Store, _old: Counter | None, new: Counter | None) -> None:
     db[MIRROR].put(new or Counter("c"))
 
 
+@NEGATIVE.on_change_of(COUNTERS)
+def _note_negative(db: Store, _old: Counter | None, new: Counter | None) -> None:
+    if new is not None and new.value < 0:
+        db[NEGATIVE].put(new)
+
+
 FIRST = Feature("counters", [COUNTERS], [Add], [Value])
 SECOND = Feature("counters", [COUNTERS, RESETS], [AddUpToTen, Reset], [Value], version=2)
 ADDED = Feature("mirror", [MIRROR])
+UNUSED = Feature("negative", [NEGATIVE])
 
 
 async def restart(cluster: Cluster, name: str, *features: Feature) -> None:
@@ -378,7 +386,7 @@ async def test_the_last_old_server_does_not_take_an_election_for_its_exclusion(
 @pytest.mark.long
 @pytest.mark.parametrize("entries", [1, 100], ids=["from its log", "from its snapshot"])
 async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, entries):
-    """It names the feature."""
+    """It names the table whose rows it would lose, although only a trigger has written them."""
 
     async def remove() -> None:
         async with open_cluster(FIRST, ADDED) as cluster:
@@ -386,8 +394,18 @@ async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, e
                 await cluster.nodes["c1"].do(Add(1))
             await restart(cluster, "s1", FIRST)
 
-    with pytest.raises((AgentFailed, StartError), match="version 1 of feature 'mirror'"):
+    with pytest.raises((AgentFailed, StartError), match="rows in the table 'mirror'"):
         await remove()
+
+
+@pytest.mark.long
+async def test_a_feature_without_rows_can_be_removed(autojump_clock):
+    """After a crash, each server takes the state from the leader, and finds nothing to lose."""
+    async with open_cluster(UNLABELLED_RELEASE, UNUSED) as cluster:
+        for name in ("s1", "s2", "s3"):
+            await cluster.nodes["c1"].do(Set((Counter(name),)))
+            await restart(cluster, name, UNLABELLED_RELEASE)
+        assert [3] * 3 == [len(server.db[COUNTERS].all()) for server in cluster.servers]
 
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
