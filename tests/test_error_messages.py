@@ -55,7 +55,7 @@ def test_both_protocols_send_only_the_reason(error):
     with pytest.raises(errors.QuorumError) as received:
         result_of([1, *fields_of(error)])
     for each in (received.value, raised(*fault_of(error))):
-        assert (each.reason, str(each)) == (error.reason, str(error))
+        assert (each.reason, str(each)) == (error.reason, str(error))  # type: ignore[attr-defined]
 
 
 def test_the_outcome_of_an_old_server_is_not_repeated():

@@ -7,10 +7,13 @@ import time
 from importlib import import_module
 
 import pytest
+import trio
 from attrs import frozen
 
 import catalog
 import rumor
+import rumor.aio
+import rumor.blocking
 from quorumkit.bridge import portal
 
 FOR_TRIO_ONLY = {
@@ -54,7 +57,7 @@ def test_each_facade_has_the_public_methods_of_trio(package, flavour):
 
 def test_the_loop_runs_while_the_trio_thread_starts(monkeypatch):
     """Opening an agent does not block the user's loop, however late the thread starts."""
-    loop_has_run, run = threading.Event(), portal.trio.run
+    loop_has_run, run = threading.Event(), trio.run
 
     def start_late(main):
         assert loop_has_run.wait(30)
@@ -65,8 +68,8 @@ def test_the_loop_runs_while_the_trio_thread_starts(monkeypatch):
         async with rumor.aio.open_agent("ada", bind="127.0.0.1:0") as agent:
             return agent.name
 
-    monkeypatch.setattr(portal, "_THREAD", portal.PerProcess(portal.TrioThread))
-    monkeypatch.setattr(portal.trio, "run", start_late)
+    monkeypatch.setattr(portal, "_THREAD", type(portal._THREAD)(portal.TrioThread))
+    monkeypatch.setattr(trio, "run", start_late)
     assert asyncio.run(main()) == "ada"
 
 

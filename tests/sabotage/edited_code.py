@@ -91,7 +91,7 @@ def ready_before_the_comparison(patch):
 @broken(Named(EDITED + "test_a_restarted_server_shows_its_state_without_a_leader"))
 def replay_waits_for_a_leader(patch):
     """A restarted server shows only its snapshot until a leader tells it what is committed."""
-    load = server.load_record
+    load = vars(server)["load_record"]
 
     async def sabotaged(*arguments):
         record = await load(*arguments)

@@ -30,8 +30,8 @@ def group_results_not_filtered(patch):
 def group_mixes_tokens(patch):
     """Writes with different tokens share a group, which has the token of the first one."""
 
-    class OneSender(dict):
-        def get(self, _key):
+    class OneSender(dict[object, object]):
+        def get(self, _key, _default=None):
             return self.setdefault(None, write_groups._Sender())
 
         def __delitem__(self, _key):

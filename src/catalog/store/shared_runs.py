@@ -78,7 +78,12 @@ class SharedRuns:
             return Run(self._find(query))
         caller = query.caller
         fields = dumps(query.without_options())
-        for_all = type(query), fields, caller is UNRESTRICTED, self._store.restored
+        for_all: tuple[object, ...] = (
+            type(query),
+            fields,
+            caller is UNRESTRICTED,
+            self._store.restored,
+        )
         for_equals = for_all, caller.fingerprint
         run = self._runs.get(for_equals) or self._runs.get(for_all)
         if run is None or not self._is_valid(run, query):

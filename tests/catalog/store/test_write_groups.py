@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from contextlib import asynccontextmanager
+from typing import Any
 from uuid import uuid4
 
 import pytest
@@ -96,7 +97,7 @@ def groups(monkeypatch):
 @asynccontextmanager
 async def server(role, *features, **settings):
     """Yield a cluster, and its leader or a follower, whose session is open."""
-    options = {"clients": 0, "configure": lambda config: evolve(config, **settings)}
+    options: dict[str, Any] = {"clients": 0, "configure": lambda config: evolve(config, **settings)}
     async with open_cluster(FEATURE, *features, **options) as cluster:
         leader = (await cluster.leader()).name
         node = next(
@@ -108,7 +109,7 @@ async def server(role, *features, **settings):
 
 async def together(node, writes):
     """Return the outcomes or errors of these writes, which begin while another one is under way."""
-    outcomes = [None] * len(writes)
+    outcomes: list[Any] = [None] * len(writes)
 
     async def write(position):
         try:
@@ -165,8 +166,8 @@ async def test_access_control_decides_about_each_write_of_a_group(
     async with server(role, ACL, acl=acl) as (cluster, node):
         for command in (SetPolicy(policy), SetToken(token)):
             await node.ask(ChangeAccess(command, acl_token="root"))
-        commands = Count("a"), Count("denied"), Batch([Count("b"), Count("denied")])
-        commands += (Transaction([Count("b"), Count("denied")]),)
+        mixed = [Count("b"), Count("denied")]
+        commands: list[Any] = [Count("a"), Count("denied"), Batch(mixed), Transaction(mixed)]
         writes = [Write(command, acl_token=token.secret) for command in commands]
         writes += [Write(Count("c"), acl_token="root"), Write(Count("denied"))]
 

@@ -241,7 +241,7 @@ def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatc
     restored.restore(snapshot_bytes(machine))
     (kept,) = apply(restored, 3, again)
     assert [kept[0], kept[1], type(kept[2]), kept[3]] == [*results[:2], WithoutResult, results[3]]
-    assert restored.machine.state.numbers == [2000, 2001, 2002, 1]
+    assert restored.machine.state.numbers == [2000, 2001, 2002, 1]  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("rest", [b"", b"\x80", b"\x81\x01", b"\x01", b"\xff"])

@@ -1,5 +1,7 @@
 """The checksum of a command changes with the code that it reaches, and with nothing else."""
 
+from typing import Any
+
 import pytest
 
 from quorum.batteries import Counter
@@ -31,7 +33,7 @@ class Users:
 
 def checksum(source):
     """Return the checksum of `Users.add` in a module with this text."""
-    module = {"__name__": "shop"}
+    module: dict[str, Any] = {"__name__": "shop"}
     exec(source, module)
     return checksum_of_code([module["Users"].add], module["Users"])
 

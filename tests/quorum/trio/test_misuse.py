@@ -236,7 +236,7 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
             async with opened("cem", Sleeper()):
                 await trio.sleep_forever()
     assert "asks for 'wake', which Sleeper does not have" in str(caught.value)
-    assert "run a release that has it" in str(caught.value)
+    assert "run the release that has it" in str(caught.value)
 
 
 @define

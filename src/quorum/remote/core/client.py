@@ -530,8 +530,9 @@ class ClientCore:
 
     def _time_out(self, request: ClientRequest, now: float) -> None:
         awaited = self._opening if request.operation == WRITE and not request.session else request
-        if awaited is not None and awaited.connection is not None:
-            self._leave(awaited.connection, "it has not answered in time", now)
+        current = self._current
+        if awaited is not None and current is not None and awaited.connection is current:
+            self._leave(current, "it has not answered in time", now)
         why = self._choice.problems or "no server has answered"
         kind = Indeterminate if request.may_have_happened else Unavailable
         self._fail(request, kind(f"no success within {self._timeout:g} s. The last error: {why}"))
