@@ -8,6 +8,7 @@ start runs no old command again, and the user may edit the code of the commands 
 from __future__ import annotations
 
 from logging import WARNING
+from typing import Final
 
 import trio
 
@@ -16,6 +17,12 @@ from quorum.core.messages import SnapshotMark
 from quorum.log import log_event
 from quorum.machine.state_machine import SnapshotData
 from quorum.trio.loop import Loop
+
+SAVE_SECONDS_MAX: Final = 60.0
+"""The time for which a stopping server waits for its disk, which may just have begun to hang.
+
+The journal cannot interrupt a write of the snapshot that hangs in the operating system.
+"""
 
 
 async def save_state(loop: Loop, stored: SnapshotMark) -> None:
@@ -38,10 +45,7 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
     if index == stored.index:
         return
     try:
-        mark = loop.core.mark_at(index)
-        await loop.storage.save_snapshot(mark, await _snapshot(loop))
-        (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log
-        await loop.storage.trim(Trim(mark, index + 1, mark.term))
+        await _replace_log(loop, loop.core.mark_at(index), await _snapshot(loop))
     except Exception as error:  # noqa: BLE001 - the machine may raise anything
         log_event(
             WARNING,
@@ -53,6 +57,15 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
             server=loop.id,
             error=f"{error!r:.400}",
         )
+
+
+async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:
+    with trio.move_on_after(SAVE_SECONDS_MAX):
+        await loop.storage.save_snapshot(mark, data)
+        (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log
+        await loop.storage.trim(Trim(mark, mark.index + 1, mark.term))
+        return
+    raise TimeoutError(f"the disk has not finished within {SAVE_SECONDS_MAX:g} s")
 
 
 async def _snapshot(loop: Loop) -> SnapshotData:

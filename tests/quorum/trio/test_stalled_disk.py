@@ -143,6 +143,18 @@ async def test_an_impatient_client_moves_on_from_a_stalled_server():
                 while not total:
                     with trio.move_on_after(0.2):
                         total = await client.do(Counter.add, 1)
+            disks[-1].hangs = False  # or the stop would wait a minute of real time for this disk
+
+
+async def test_a_stop_gives_up_a_disk_that_has_just_begun_to_hang(autojump_clock, caplog):
+    """The disk does not count as stalled yet, so the server tries to save its state."""
+    disk = Volume(members=Members(voters=["ann"]))
+    links = MemoryNetwork().link("ann")
+    async with quorum.open_replica("ann", Counter(), storage=disk, links=links) as counter:
+        await counter.do(Counter.add, 1)
+        disk.hangs = True
+
+    assert "the disk has not finished within 60 s" in caplog.text
 
 
 @pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
