@@ -36,7 +36,7 @@ def server_listens_everywhere(patch):
 
 
 @broken(
-    Named(f"{BEHIND}a_waiter_gets_a_lock_that_is_released_elsewhere"),
+    Named(f"{BEHIND}a_blocking_query_goes_on_at_another_server"),
     Named("tests/quorum/replica/test_replica.py::test_a_watch_says_when_its_server_is_behind"),
 )
 def waits_stay_behind(patch):
