@@ -517,7 +517,8 @@ async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock,
         await write(cluster, leader, 15)
         assert [victim] == list(differences(cluster))
     for each in times.values():
-        assert min(later - earlier for earlier, later in pairwise(each[1:])) >= 2
+        known_to_be_slow = each[2:]  # one slow digest may be chance, so a server measures two
+        assert min(later - earlier for earlier, later in pairwise(known_to_be_slow)) >= 2
 
 
 async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_clock, monkeypatch):
