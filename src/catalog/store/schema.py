@@ -72,7 +72,7 @@ class FeatureSet:
         for feature in features:
             for table in feature.tables:
                 if isinstance(table, Table):
-                    _check_rows(table.row, table.name)
+                    check_immutable(table.row, table.name)  # now all annotations can be resolved
                 _add(self.tables, "table", table.name, table)
                 if table.holders is not None:
                     _add(self.tables, "table", table.holders.name, table.holders)
@@ -130,12 +130,6 @@ def _add(declared: dict[str, Any], what: str, name: str, new: object) -> None:
             f"name identifies it between servers, so rename one, or pass it only once"
         )
     declared[name] = new
-
-
-@per_type
-def _check_rows(row: Any, table: str) -> None:
-    """Repeat the check that the table has made, because now all annotations can be resolved."""
-    check_immutable(row, table)
 
 
 def _check_synchronous(method: Any) -> None:

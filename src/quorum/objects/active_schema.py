@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cached_property, lru_cache
+from functools import cached_property
 from hashlib import sha256
 from typing import Any, Final, TypeAlias
 
@@ -72,12 +72,7 @@ def release_of(schemas: Schemas, versions: object = None) -> int:
 
 def encode_schemas(schemas: Schemas) -> bytes:
     """Encode the schemas of a class, for the log and for snapshots."""
-    return _encoded(tuple(schemas.items()))
-
-
-@lru_cache(PARSED_MAX)
-def _encoded(schemas: tuple[tuple[str, Schema], ...]) -> bytes:
-    return cbor2.dumps({key: schema.to_plain() for key, schema in schemas})
+    return cbor2.dumps({key: schema.to_plain() for key, schema in schemas.items()})
 
 
 def needed_by_data(error: Untranslatable, where: str) -> str:
