@@ -197,7 +197,8 @@ class Host:
         except QuorumError as error:
             if self.may_refuse and "The old code must run once" in str(error):
                 self.has_refused = True
-            elif not self._may_fail and not self._has_lost_power:
+            # A killed process is only cancelled here, so it may still raise. A real one cannot.
+            elif not (self._may_fail or self._has_lost_power or self._is_killed):
                 raise Violation("No server stops", f"{self.name}: {error!r:.300}") from error
             self.failures.append(type(error).__name__)
         finally:
