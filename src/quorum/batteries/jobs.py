@@ -264,7 +264,7 @@ class _Scheduler:
             return
         is_late = (now - due).total_seconds() > CATCH_UP_SECONDS
         if is_late and (latest := self._timetable.last_until(now)) > due:
-            text = "the job %(job)s is late, and skips its due times from %(since)s until %(due)s"
+            text = "the job %(job)s is late since %(since)s, and runs only for %(due)s"
             log_event(
                 WARNING, "runs_skipped", text, job=self._name, since=str(due), due=str(latest)
             )
