@@ -195,9 +195,11 @@ async def restart_together(world: World, release: Release) -> bool:
         return all(host.is_ready for host in hosts) or any(host.has_refused for host in hosts)
 
     await world.wait_until(is_decided, "all servers are ready, or one has refused")
+    if any(host.has_refused for host in hosts):
+        return False  # the others may still be stopping with the same error
     for host in hosts:
         host.may_refuse = False
-    return not any(host.has_refused for host in hosts)
+    return True
 
 
 async def replace_disks(world: World) -> None:
