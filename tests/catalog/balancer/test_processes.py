@@ -263,12 +263,18 @@ def test_a_worker_answers_each_connection_that_it_accepts(
         server, port = start(agent.address, server=kind)
         wait_until(lambda: agent.lookup("web").instances)
     server.terminate()
-    with suppress(ConnectionRefusedError):
-        while True:
-            with socket.create_connection(("127.0.0.1", port), PATIENCE) as connection:
+    while True:
+        with socket.socket() as connection:
+            connection.settimeout(PATIENCE)
+            try:
+                connection.connect(("127.0.0.1", port))
                 time.sleep(0.1)
                 connection.sendall(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")
-                assert connection.recv(100).startswith(b"HTTP/1.1 200")
+            except (ConnectionRefusedError, ConnectionResetError):
+                # The kernel resets a connection that is not yet accepted when the port closes. If
+                # the server closes an accepted one, sending succeeds, and the answer is missing.
+                break
+            assert connection.recv(100).startswith(b"HTTP/1.1 200")
     server.wait(PATIENCE)
 
 
