@@ -84,6 +84,8 @@ class PartReceived:
     """
 
     peer: NodeId
+    server_id: ServerId = ""
+    """The `Identity.server_id` at the other end, because another disk may have taken the name."""
 
 
 @final

@@ -50,6 +50,8 @@ class Faults:
     """The enabled faults of `TIMED`. Repeating a name makes that fault more frequent."""
     interval: float = 1.0
     """Mean election timeouts between two timed faults."""
+    in_parts: bool = False
+    """True if each message with commands is so large that both ends notice its first part."""
 
     @classmethod
     def draw(cls, random: Random) -> Faults:
@@ -67,6 +69,7 @@ class Faults:
             drift=sometimes(0.1),
             timed=tuple(kind for kind in TIMED for _ in range(random.choice((0, 0, 1, 1, 2)))),
             interval=random.choice((0.5, 1.0, 2.0, 4.0)),
+            in_parts=random.random() < 0.5,
         )
 
 

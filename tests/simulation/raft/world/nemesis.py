@@ -1,7 +1,7 @@
 """Fault injection: crashes, pauses, partitions, slow disks and random operator actions.
 
 `freeze` ends the faults. It leaves a minority broken, so the other servers must make progress
-without it.
+without it. `thaw` then repairs that minority too.
 """
 
 from __future__ import annotations
@@ -162,7 +162,8 @@ class Nemesis:
         self._partition += 1
         world.network.heal()
         world.network.extra = {}
-        world.faults = world.network.faults = Faults(drift=world.faults.drift)
+        lasting = Faults(drift=world.faults.drift, in_parts=world.faults.in_parts)
+        world.faults = world.network.faults = lasting
         world.discards = _changes_members  # a later change could need the frozen servers
         nodes = list(world.nodes.values())
         world.random.shuffle(nodes)
@@ -185,6 +186,15 @@ class Nemesis:
             node.paused_until = node.slow_until = 0.0
             world.start(node)
         return whole
+
+    def thaw(self) -> None:
+        """Repair the minority that `freeze` has left broken."""
+        world = self.world
+        world.network.heal()
+        world.trace.note(world.now, "", "network heals", cuts=())
+        for node in world.nodes.values():
+            node.frozen, node.paused_until, node.slow_until = False, 0.0, 0.0
+            world.start(node)
 
     def _electable(self, names: set[NodeId]) -> bool:
         """Return True if one of these servers can win an election with only their votes.

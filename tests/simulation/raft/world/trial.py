@@ -2,9 +2,12 @@
 
 The first phase checks safety. The second leaves a minority as broken as it is and repairs the rest:
 within a bound there must be a leader, a new write must be acknowledged, all healthy servers must
-have the same log, and every call must have been answered (liveness). At the end the clients'
-history is put to the linearizability checker, and the log is replayed on a fresh machine, entry by
-entry: it must give the same results.
+have the same log, and every call must have been answered (liveness). The third phase repairs the
+minority too: each member must catch up, and each voter's disk must count. An election starts all
+replication afresh and would hide a fault, so that must happen under the same leader.
+
+At the end the clients' history is put to the linearizability checker, and the log is replayed on a
+fresh machine, entry by entry: it must give the same results.
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ from random import Random
 from attrs import define
 
 from quorum.config import Config
-from quorum.core.messages import Members
+from quorum.core.effects import Role
+from quorum.core.messages import Members, Term
 from quorum.machine.state_machine import StateMachine
 from quorum.testing.determinism import CAUSES, state_bytes
 from quorum.testing.differences import describe_difference
@@ -218,6 +222,9 @@ class Trial:
         self.stopped = True
         self._wait(limit, partial(self._converged, whole), "all healthy servers agree")
         self._wait(limit, partial(self._answered, whole), "every call is answered")
+        self._wait(limit, lambda: self._leading_term() > 0, "a healthy server leads")
+        if not world.counts["majority of disks lost"]:
+            self._heal()
 
     def _wait(self, limit: float, done: Callable[[], bool], what: str) -> None:
         world = self.world
@@ -265,6 +272,36 @@ class Trial:
     def _wanted(self, whole: list[Node]) -> list[Node]:
         """Return the servers that must converge. Removed servers receive no more entries."""
         return [node for node in whole if node.id in self._members().everyone]
+
+    # Phase 3
+
+    def _heal(self) -> None:
+        world = self.world
+        views, everyone = world.observer.views, list(world.nodes.values())
+        term = self._leading_term()
+        # A server that returns with a newer term deposes the leader (Figure 2), and so can any
+        # server without PreVote.
+        is_newest = all(view.term <= term for view in views.values())
+        must_stay = is_newest and world.config.tuning.pre_vote
+        self.nemesis.thaw()
+        limit = world.now + PATIENCE * world.config.election_timeout
+        self._wait(limit, self._all_disks_count, "the disk of each voter counts")
+        self._wait(limit, partial(self._converged, everyone), "each member catches up")
+        if must_stay and any(view.term > term for view in views.values()):
+            raise Violation("Liveness", f"the members did not catch up under the leader of {term=}")
+        world.observer.counts["healed under the same leader"] += must_stay
+
+    def _leading_term(self) -> Term:
+        """Return the newest term that a healthy server leads; 0 if none leads."""
+        views = self.world.observer.views.items()
+        whole = [view for name, view in views if not self.world.nodes[name].frozen]
+        return max((view.term for view in whole if view.role is Role.LEADER), default=0)
+
+    def _all_disks_count(self) -> bool:
+        members, nodes = self._members(), self.world.nodes
+        return not members.joining and all(
+            members.counts(name, nodes[name].disk.server_id) for name in members.voters
+        )
 
     # Verdict
 

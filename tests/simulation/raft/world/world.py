@@ -38,6 +38,7 @@ from quorum.core.events import (
     Compacted,
     EntriesApplied,
     Event,
+    PartReceived,
     PeerStopped,
     Persisted,
     ReadRequested,
@@ -46,7 +47,9 @@ from quorum.core.events import (
     SnapshotSent,
 )
 from quorum.core.messages import (
+    AppendEntries,
     Entries,
+    Forward,
     Identity,
     Index,
     InstallSnapshot,
@@ -312,8 +315,19 @@ class World:
             for delay in delays:
                 flight = self.trace.sent(self.now, node.id, to, message, delay)
                 self.after(delay, self._deliver, node.id, self.nodes[to], data, origin, flight)
+                if self.faults.in_parts and _has_commands(message):
+                    self.after(delay / 2, self._deliver_part, node, self.nodes[to], node=node)
         else:
             self.trace.sent(self.now, node.id, to, message, None)
+
+    def _deliver_part(self, sender: Node, node: Node) -> None:
+        """Tell both ends that a large message is arriving, as `quorum.net.connection` does."""
+        if not (node.up and self.network.open(sender.id, node.id)):
+            return
+        self.counts["message in parts"] += 1
+        self.post(node, PartReceived(sender.id, sender.disk.server_id))
+        if self.network.open(node.id, sender.id):
+            self.post(sender, PartReceived(node.id, node.disk.server_id))
 
     def _deliver(
         self, sender: NodeId, node: Node, data: bytes, origin: Identity, flight: Flight | None
@@ -438,3 +452,9 @@ class World:
             to.disk.queue.append(Save(order.mark, data, node.id, order.term, order.round))
             self._write(to)
         self.post(node, SnapshotSent(order.to, order.mark, ok))
+
+
+def _has_commands(message: Message) -> bool:
+    if isinstance(message, AppendEntries):
+        return Kind.COMMAND in message.entries.kinds
+    return isinstance(message, Forward)
