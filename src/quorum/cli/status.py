@@ -6,6 +6,8 @@ One address is enough, because that server names the others. Each server answers
 this also works without a leader. A release is the version of the class, and a checksum of its types
 and commands: servers with the same code and the same version of Python show the same one.
 
+The last line says how many servers the cluster can lose now. Only voters that are ready count.
+
 The exit status is 0 if all members are ready, 1 if one is not, and 2 for invalid arguments.
 """
 
@@ -18,6 +20,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorum.core.extensions.redundancy import TWO_VOTERS
 from quorum.core.messages import Members, NodeId
 from quorum.errors import QuorumError, Unavailable
 from quorum.net.tls import Tls
@@ -43,7 +46,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        rows = trio.run(_survey, options)
+        members, rows = trio.run(_survey, options)
     except (QuorumError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
@@ -51,10 +54,29 @@ def run(options: Namespace) -> int:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
         sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
-    return 0 if all(row[-1] == _READY for row in rows) else 1
+    ready = {row[0] for row in rows if row[-1] == _READY}
+    if len(members.voters) == 2:
+        sys.stdout.write(f"Warning: {TWO_VOTERS}.\n")
+    sys.stdout.write(f"{_describe_tolerance(members, ready)}\n")
+    return 0 if len(ready) == len(rows) else 1
 
 
-async def _survey(options: Namespace) -> list[tuple[str, ...]]:
+def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
+    """Say how many servers may fail, whichever they are, so that a majority is still ready."""
+
+    def spare(voters: tuple[NodeId, ...]) -> int:
+        return len(ready.intersection(voters)) - (len(voters) // 2 + 1)
+
+    # During a change of members, both the old and the new voters need their majority.
+    voters = min(members.voters, members.outgoing or members.voters, key=spare)
+    count = max(0, spare(voters))
+    return (
+        f"The cluster can lose {count} {'server' if count == 1 else 'servers'} now (voters: "
+        f"{len(voters)}, ready: {len(ready.intersection(voters))}, needed: {len(voters) // 2 + 1})."
+    )
+
+
+async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
     """Ask the given servers for the members, and then all other members; return a row for each."""
     cluster = KnownCluster(address_list(options.servers))
     tls = Tls(*options.tls) if options.tls else None
@@ -67,7 +89,7 @@ async def _survey(options: Namespace) -> list[tuple[str, ...]]:
         raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
     cluster.learn(members)
     answers |= await _ask_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
-    return [_row(name, members, answers) for name in members.everyone]
+    return members, [_row(name, members, answers) for name in members.everyone]
 
 
 def _authority(greeting: Greeting) -> tuple[bool, bool]:
@@ -114,5 +136,7 @@ def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
         return name, address, role, "-", "not known: it runs quorumkit 0.3"
     if answer.server != name:
         return name, address, role, "-", f"no answer: {answer.server} has this address"
+    if members.cluster_id and answer.members.cluster_id not in ("", members.cluster_id):
+        return name, address, role, answer.release, "not ready: it belongs to another cluster"
     readiness = f"not ready: {answer.why_not_ready}" if answer.why_not_ready else _READY
     return name, address, "leader" if answer.leader == name else role, answer.release, readiness

@@ -88,6 +88,9 @@ def reply(state: State, sender: NodeId, message: Forward, answer: Admit | Refuse
 
 def on_forward_reply(state: State, reply: ForwardReply) -> None:
     """Give the caller the leader's answer: an index, or a refusal."""
+    if reply.refusal == Refusal.NOT_LEADER.name:
+        # It still receives our large commands, but that must no longer put off an election.
+        state.leader_server_id = None
     asked = state.forwarded.pop(reply.context, None)
     if asked is None:
         return

@@ -52,7 +52,7 @@ class Progress:
     told: int = 0
     """The newest round in which anything was sent to the peer."""
     commit: Index = 0
-    """The commit index that was last sent to the peer."""
+    """The commit index that the peer learns from our last message: no further than its entries."""
     awaited: Index = 0
     """The newest entry for whose commit a caller at the peer waits, in order to read or write."""
     last_request: float = float("-inf")
@@ -84,6 +84,10 @@ class Progress:
     """The peer's server ID: from its replies, or from the configuration until it has replied."""
     counts: bool = True
     """True if the peer's answers count for majorities (see `quorum.core.extensions.identity`)."""
+    expected: Index = 0
+    """What the peer should have at the next review (see `extensions.redundancy`)."""
+    why_behind: str = ""
+    """Why it was behind at the last review; empty if it was not."""
 
     @property
     def has_answered(self) -> bool:
@@ -98,6 +102,10 @@ class Progress:
         if self.mode is _REPLICATE:
             return len(self.inflight) < inflight_max and self.inflight_bytes < inflight_bytes_max
         return self.mode is _PROBE and not self.paused
+
+    def can_learn(self, commit: Index) -> bool:
+        """Return True if a heartbeat with this commit index would tell the peer something new."""
+        return self.commit < commit and self.commit < self.next - 1
 
     def sent(self, last: Index, size: int) -> None:
         """Record that `size` bytes of entries up to `last` were sent."""

@@ -58,6 +58,7 @@ from quorum.core.extensions import (
     identity,
     outvoted,
     readiness,
+    redundancy,
     repair,
     screening,
     versions,
@@ -278,7 +279,7 @@ class Raft:
             case SearchEnded():
                 identity.on_search_ended(state, event)
             case PartReceived():
-                on_part_received(state, event.peer)
+                on_part_received(state, event.peer, event.server_id)
             case SnapshotArrived():
                 self._receive_snapshot(event)
             case SnapshotSent():
@@ -308,12 +309,14 @@ class Raft:
             self._reject_stale(sender, message)
         elif type(message) is AppendReply:
             replication.on_append_reply(state, sender, message, server_id)
-        elif type(message) is not AppendEntries:
-            self._receive_rare(sender, message, server_id)
-        elif identity.is_same_bootstrap(state, origin):
-            replication.on_append_entries(state, sender, message)
+        elif type(message) is AppendEntries:
+            state.leader_server_id = server_id
+            if identity.is_same_bootstrap(state, origin):
+                replication.on_append_entries(state, sender, message)
+            else:
+                replication.on_other_bootstrap(state, sender, message)
         else:
-            replication.on_other_bootstrap(state, sender, message)
+            self._receive_rare(sender, message, server_id)
 
     def _receive_rare(self, sender: NodeId, message: Message, server_id: ServerId) -> None:
         state = self._state
@@ -413,6 +416,7 @@ class Raft:
             if state.is_leader:
                 clock.stamp_if_idle(state)
                 comparison.exchange_if_due(state)
+                redundancy.review_if_due(state)
             for peer in state.peers.values():
                 # A probe that is still unanswered at a heartbeat may be lost, so allow another one.
                 peer.paused = peer.paused and peer.mode is not Mode.PROBE

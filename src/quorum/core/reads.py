@@ -66,6 +66,7 @@ def begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
     if isinstance(asker, tuple):
         peer, context = asker
         state.reads.append(Read(state.commit, round_, state.now, (), peer, context))
+        state.note_awaited(peer, state.commit)
         return
     newest = state.reads[-1] if state.reads else None
     if newest is not None and newest.round == round_ and newest.asker is None:

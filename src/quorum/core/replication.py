@@ -61,7 +61,10 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         state.leader_commit = message.commit
     log, entries = state.log, message.entries
     if state.commit > state.applied and entries.terms and state.is_backlogged:
-        return  # the state machine is too far behind: drop the entries (see `backlog`)
+        # The state machine is too far behind, so drop the entries (see `backlog`). The reply
+        # acknowledges nothing, but without it the leader would take this server for dead.
+        state.send(sender, state.reply(message.round, 0))
+        return
     if entries.first <= state.commit:
         # Skip committed entries: `screening` has compared them with this log.
         if entries.last < state.commit:
@@ -159,6 +162,8 @@ def on_append_reply(
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):
                 peer.match_round = state.round
+                if peer.can_learn(state.commit):  # the others committed its probe without it
+                    _schedule_commit_notice(state)
             if peer.mode is Mode.SNAPSHOT and peer.match + 1 >= state.log.first:
                 peer.skip_snapshot()
             membership.watch_learner(state, sender, peer)
@@ -190,7 +195,11 @@ def advance_commit(state: State) -> None:
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
         state.commit = index
-        state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
+        _schedule_commit_notice(state)
+
+
+def _schedule_commit_notice(state: State) -> None:
+    state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
 
 
 def replicate(state: State) -> None:
@@ -207,7 +216,7 @@ def replicate(state: State) -> None:
     for name, peer in recipients.items():
         if peer.next <= state.log.last_index:
             _send_entries(state, name, peer, runs)
-        if peer.told < awaited or (notice and peer.commit < state.commit):
+        if peer.told < awaited or (notice and peer.can_learn(state.commit)):
             _send_heartbeat(state, name, peer)
     state.beat = False
     if len(recipients) == len(state.peers) and _all_know_commit(state):
@@ -220,12 +229,12 @@ def send_awaited_commits(state: State) -> None:
     The other followers learn it with the next entries, or after `Config.commit_delay`.
     """
     for name, peer in state.peers.items():
-        if peer.commit < peer.awaited and peer.commit < state.commit:
+        if peer.commit < peer.awaited and peer.can_learn(state.commit):
             _send_heartbeat(state, name, peer)
 
 
 def _all_know_commit(state: State) -> bool:
-    return all(peer.commit >= state.commit for peer in state.peers.values())
+    return not any(peer.can_learn(state.commit) for peer in state.peers.values())
 
 
 def _any_peer_lags(state: State) -> bool:
@@ -253,7 +262,7 @@ def _send_entries(
             message = runs[peer.next] = _append_entries(state, previous_term, run)
         state.send(name, message)
         peer.sent(message.entries.last, sum(map(len, message.entries.payloads)))
-        peer.told, peer.commit = state.round, state.commit
+        peer.told, peer.commit = state.round, min(state.commit, message.entries.last)
 
 
 def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
@@ -268,7 +277,7 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
         index, previous_term = state.log.first - 1, state.log.base_term
     else:
         index = peer.next - 1
-    peer.told, peer.commit = state.round, state.commit
+    peer.told, peer.commit = state.round, min(state.commit, peer.next - 1)
     state.send(name, _append_entries(state, previous_term, Entries(index + 1)))
 
 

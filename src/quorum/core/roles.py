@@ -13,7 +13,7 @@ from quorum.core.effects import Refusal, Role
 from quorum.core.extensions import clock
 from quorum.core.extensions.thrift import Thrift
 from quorum.core.majority import reached
-from quorum.core.messages import Kind, NodeId, Term
+from quorum.core.messages import Kind, NodeId, ServerId, Term
 from quorum.core.state import State
 
 ANSWER_TIMEOUTS_MAX = 60
@@ -80,18 +80,22 @@ def become_leader(state: State) -> None:
     state.beat = True
 
 
-def on_part_received(state: State, peer: NodeId) -> None:
+def on_part_received(state: State, name: NodeId, server_id: ServerId) -> None:
     """Count the arrival of a part of a large message as contact with its peer.
 
     Heartbeats and answers queue behind a large message, so their absence does not mean that the
     peer has failed. Such contact confirms no round, so neither reads nor leases rely on it. A
     follower also extends the deadlines of its requests to the leader, but not for ever, because the
     answers may have been lost.
+
+    Contact belongs to a disk, not to a name (`identity`, rule 2). If a replacement kept the lost
+    disk alive, a leader would never switch to the new one, and a follower would never campaign.
     """
     if state.is_leader:
-        if peer in state.peers:
-            state.peers[peer].contact = state.now
-    elif peer == state.leader:
+        peer = state.peers.get(name)
+        if peer is not None and peer.server_id in ("", server_id):
+            peer.contact = state.now
+    elif name == state.leader and server_id == state.leader_server_id:
         state.heard = state.now
         state.restart_election_timer()
         timeout = state.config.election_timeout

@@ -192,6 +192,8 @@ class State:
     """The leader of this term, if it is known; also None for a leader without a majority."""
     heard: float = float("-inf")
     """The time of the last message from this term's leader."""
+    leader_server_id: ServerId | None = None
+    """The server ID of that leader; None once it has said that it no longer leads."""
     election_deadline: float = float("inf")
     known_time: tuple[Term, int] = (0, 0)
     """A term, and the latest cluster time of its leader that is known here (see `clock`)."""
@@ -237,6 +239,10 @@ class State:
     because the configuration names another server ID."""
     warned: dict[str, float] = field(factory=dict)
     """The time at which each kind of warning was last logged."""
+    reviewed: float = float("-inf")
+    """The time at which this leader last looked for members that are behind (see `redundancy`)."""
+    had_two_voters: bool = False
+    """True if the cluster had two voters at that time."""
     removed: bool = False
     """Another server has committed a configuration without us."""
     caught_up: bool = False

@@ -13,7 +13,14 @@ import trio
 
 from quorum.core.effects import Send
 from quorum.core.events import Received
-from quorum.core.messages import ClusterId, Identity, InstallSnapshot, NodeId, SnapshotMark
+from quorum.core.messages import (
+    ClusterId,
+    Identity,
+    InstallSnapshot,
+    NodeId,
+    ServerId,
+    SnapshotMark,
+)
 from quorum.storage import IncomingSnapshot, StoredSnapshot
 
 
@@ -32,7 +39,7 @@ class Receiver(Protocol):
         """Accept messages in order, each with the identity of its sender. Never blocks."""
         ...
 
-    def part_received(self, peer: NodeId) -> None:
+    def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
         """Report progress of a large message; see `quorum.core.events.PartReceived`."""
         ...
 

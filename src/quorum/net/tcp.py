@@ -431,7 +431,7 @@ class TcpLinks:
             stream,
             reader,
             self._nursery,
-            part_received=lambda: receiver.part_received(name),
+            part_received=lambda: receiver.part_received(name, identity.server_id),
             notice_seconds=self._heartbeat,
         )
         sender = Sender(name, identity, self._hello)

@@ -38,6 +38,7 @@ from quorum.core.messages import (
     NodeId,
     RequestVote,
     ServerDigests,
+    ServerId,
     SnapshotMark,
     TimeoutNow,
     VoteReply,
@@ -82,7 +83,7 @@ class Mailbox:
         )
         self.messages.extend((event.sender, event.message) for event in events)
 
-    def part_received(self, peer: NodeId) -> None:
+    def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
         """See `Receiver.part_received`: the checks do without it."""
 
     def stopped(self, peer: NodeId) -> None:

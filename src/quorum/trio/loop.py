@@ -46,6 +46,7 @@ from quorum.core.messages import (
     Kind,
     Members,
     NodeId,
+    ServerId,
     SnapshotMark,
     Term,
 )
@@ -398,9 +399,9 @@ class Loop:
         self.counters.messages_received += len(events)
         self._deliver(events)
 
-    def part_received(self, peer: NodeId) -> None:
+    def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
         """See `Receiver.part_received`."""
-        self.inbox.put(PartReceived(peer))
+        self.inbox.put(PartReceived(peer, server_id))
 
     def stopped(self, peer: NodeId) -> None:
         """See `Receiver.stopped`."""

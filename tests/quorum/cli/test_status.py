@@ -6,12 +6,15 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from attrs import evolve
 
 from benchmarks.cluster import free_ports
 from quorum import blocking
 from quorum.batteries import Counter
-from quorum.cli import serve
+from quorum.cli import serve, status
 from quorum.cli.app import main
+from quorum.core.messages import Members
+from quorum.remote.core.connection import Greeting
 from quorum.settings import load_settings
 
 ADDRESS = "127.0.0.1:7000"
@@ -49,7 +52,8 @@ def wait_for_status(capsys, address, condition):
     """Return the exit status and the rows by name, as soon as they meet a condition."""
     for _ in range(600):
         code = main(["status", address])
-        rows = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()[1:]}
+        lines = capsys.readouterr().out.splitlines()
+        rows = {line.split()[0]: line for line in lines if line.startswith("n")}
         if condition(code, rows):
             return rows
         time.sleep(0.1)
@@ -95,3 +99,35 @@ def test_status_names_the_server_that_does_not_answer(capsys):
 
     assert 1 == main(["status", address])
     assert capsys.readouterr().err.startswith(f"error: {address}: ")
+
+
+@pytest.mark.parametrize(
+    ("members", "ready", "ending"),
+    [
+        (Members(voters=tuple("a")), "a", "0 servers now (voters: 1, ready: 1, needed: 1)."),
+        (Members(voters=tuple("ab")), "ab", "0 servers now"),
+        (Members(voters=tuple("abc")), "abc", "1 server now"),
+        (Members(voters=tuple("abc")), "", "0 servers now (voters: 3, ready: 0, needed: 2)."),
+        (Members(voters=tuple("abc"), learners=("d",)), "abd", "0 servers now"),
+        (Members(voters=tuple("abcd")), "abcd", "1 server now"),
+        (Members(voters=tuple("abcde")), "abcde", "2 servers now"),
+        (Members(voters=tuple("abd"), outgoing=tuple("abc")), "abd", "0 servers now"),
+        (Members(voters=tuple("abx")), "abx", "0 servers now"),
+    ],
+)
+def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, members, ready, ending):
+    """Only ready voters count. The server "x" is ready, but in another cluster."""
+
+    def greeting(name):
+        known = evolve(members, cluster_id="other" if name == "x" else "ours")
+        return Greeting(known, name, "a", why_not_ready="" if name in ready else "it is behind")
+
+    async def answers(*_):
+        return {(name, 7000): greeting(name) for name in members.everyone}
+
+    monkeypatch.setattr(status, "_ask_all", answers)
+    main(["status", "a:7000"])
+
+    *_, before, last = capsys.readouterr().out.splitlines()
+    assert last.startswith(f"The cluster can lose {ending}")
+    assert (len(members.voters) == 2) == ("Two voters fail more often than one" in before)

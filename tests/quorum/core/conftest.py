@@ -61,6 +61,8 @@ class Group:
     writes: dict[NodeId, list[Persist]] = field(factory=dict)
     """The pending writes of the nodes in `slow_disks`."""
     slow_disks: set[NodeId] = field(factory=set)
+    stuck_machines: set[NodeId] = field(factory=set)
+    """The nodes whose state machines never finish."""
     snapshots: list[tuple[NodeId, SendSnapshot]] = field(factory=list)
     applied: dict[NodeId, list[bytes]] = field(factory=dict)
     log: list[tuple[NodeId, Effect]] = field(factory=list)
@@ -102,7 +104,8 @@ class Group:
                 case Apply(entries):
                     commands = [e.payload for e in entries if e.kind == 0]
                     self.applied[name].extend(commands)
-                    follow_up.append(EntriesApplied(entries.last))
+                    if name not in self.stuck_machines:
+                        follow_up.append(EntriesApplied(entries.last))
                 case Restore(mark):
                     follow_up.append(EntriesApplied(mark.index))
                 case Snapshot(mark):

@@ -13,9 +13,11 @@ from quorum.core.events import (
     ReadRequested,
     Received,
     Recovered,
+    TransferRequested,
 )
 from quorum.core.messages import (
     AppendEntries,
+    AppendReply,
     Entries,
     Members,
     ReadIndex,
@@ -298,3 +300,42 @@ def test_learners_confirm_no_read(make_group):
     group.settle(lambda _sender, to, _: to in "ade")
 
     assert answers(group, "a") == []
+
+
+def elect_without_the_reply_of_c(group):
+    """Let "b" take over and commit its no-op, while "c" is still probed. Return its replies."""
+    late = []
+
+    def hold_back(*post):
+        if post[:2] == ("c", "b") and isinstance(post[2], AppendReply):
+            late.append(post)
+        return post not in late
+
+    group.elect("a")
+    group.step("a", TransferRequested(100, "b"))
+    group.settle(hold_back)
+    group.pass_time(2 * group.config.commit_delay, hold_back)
+    assert group.nodes["c"].statistics().commit < group.nodes["b"].statistics().commit
+    return late
+
+
+def test_a_read_just_after_an_election_waits_for_no_heartbeat(make_group):
+    """A heartbeat during a probe names the entry before it, so it cannot commit the no-op."""
+    for names in ("abc", "abcde"):
+        group = make_group(names)
+        late = elect_without_the_reply_of_c(group)
+        group.step("c", ReadRequested(101))
+        group.mail += late
+        group.settle()
+
+        assert [101] == [answer.tag for answer in group.effects("c", Answer)]
+
+
+def test_a_follower_without_callers_also_learns_the_first_commit_soon(make_group):
+    """Its watches wait for `commit_delay`, as always, and not for a heartbeat."""
+    group = make_group()
+    group.mail = elect_without_the_reply_of_c(group)
+    group.settle()
+    group.pass_time(2 * group.config.commit_delay)
+
+    assert group.nodes["c"].statistics().commit == group.nodes["b"].statistics().commit

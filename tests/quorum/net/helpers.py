@@ -22,7 +22,7 @@ class Mailbox:
         self.gone = []
         self.parts = []
 
-    def part_received(self, peer):
+    def part_received(self, peer, server_id=""):
         self.parts.append(peer)
 
     def stopped(self, peer):

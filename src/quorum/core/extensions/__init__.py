@@ -5,6 +5,6 @@
 - Replicas that differ: `comparison` finds them, and `outvoted` keeps them from answering.
 - For state machines: `clock` (cluster time), `versions` (rolling upgrades) and `backlog` (a limit
   for a slow machine).
-- For monitoring: `readiness` and `statistics`.
+- For monitoring: `readiness`, `redundancy` (members that are behind) and `statistics`.
 - For speed: `confirmation` (cheap rounds for reads) and `thrift` (rounds to a majority only).
 """

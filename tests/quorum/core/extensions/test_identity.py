@@ -9,8 +9,8 @@ from attrs import evolve
 
 from quorum.config import tuned
 from quorum.core.effects import Refusal, Refuse, Report, Role
-from quorum.core.events import MembersProposed, Received, SnapshotArrived
-from quorum.core.messages import AppendEntries, Identity, Members, NodeId, RequestVote
+from quorum.core.events import MembersProposed, PartReceived, Received, SnapshotArrived
+from quorum.core.messages import AppendEntries, ForwardReply, Identity, Members, NodeId, RequestVote
 
 MEMBERS = Members(voters=("a", "b", "c"))
 
@@ -262,3 +262,55 @@ def test_a_server_that_has_missed_the_replacement_of_two_disks_reports_no_loss(m
     group.pass_time(3.0, lambda _s, to, message: to != "e" or not hasattr(message, "entries"))
     assert group.nodes["e"].statistics().leader is None
     assert group.nodes["e"].statistics().lost == ()
+
+
+def receive_parts(group, names, peer: NodeId, only=None) -> None:
+    """Let five seconds pass, in which large messages of these servers keep arriving at `peer`."""
+    for _ in range(50):
+        group.pass_time(0.1, only)
+        for name in names:
+            group.step(name, PartReceived(peer, group.nodes[peer].identity.server_id))
+
+
+def test_large_messages_to_a_new_disk_do_not_keep_the_lost_one_alive(group):
+    """The leader waits for the old disk's silence, and meanwhile probes at each heartbeat."""
+    term = group.nodes["a"].statistics().term
+    wipe(group, "c")
+    group.propose("a", b"large")
+
+    receive_parts(group, "a", "c")
+
+    assert group.applied["c"] == [b"large"]
+    assert group.nodes["c"].statistics().vote_counts
+    assert group.nodes["a"].statistics().term == term
+
+
+def test_large_messages_count_as_contact_with_the_right_disk(group):
+    """Neither end gives the other one up, although no whole message arrives."""
+    for _ in range(50):
+        group.pass_time(0.1, without("a"))
+        group.step("a", PartReceived("b", "b1"))
+        group.step("b", PartReceived("a", "a1"))
+
+    assert group.leader() == group.nodes["b"].statistics().leader == "a"
+
+
+def test_large_commands_for_a_replaced_leader_prevent_no_election(group):
+    """The followers keep forwarding them to an empty server that has their leader's name."""
+    wipe(group, "a")
+
+    receive_parts(group, "bc", "a")
+
+    assert group.leader() in ("b", "c")
+
+
+def test_large_commands_for_a_restarted_leader_prevent_no_election(group):
+    """It has the same disk, but its refusals show that it no longer leads."""
+    former = group.nodes["a"]
+    refusal = ForwardReply(former.statistics().term, 1, None, Refusal.NOT_LEADER.name)
+    for name in "bc":
+        group.step(name, Received("a", refusal, former.identity))
+
+    receive_parts(group, "bc", "a", without("a"))
+
+    assert group.leader() in ("b", "c")
