@@ -62,3 +62,12 @@ def wildcard_host() -> str:
 def plain_host(host: str) -> str:
     """Convert an IPv4-mapped address such as `::ffff:10.0.0.1` to plain IPv4."""
     return host.removeprefix(MAPPED) if "." in host else host
+
+
+def peer_host(stream: trio.SocketStream | trio.SSLStream[trio.SocketStream]) -> str:
+    """Return the address of the caller, if the connection is still open."""
+    raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+    try:
+        return plain_host(str(raw.socket.getpeername()[0]))
+    except OSError:
+        return "nowhere"

@@ -29,7 +29,7 @@ from catalog.cluster.bootstrap import BootstrapState
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import AgentFailed, StartError
-from quorumkit.system import lock_file
+from quorumkit.system import lock_file, sync_directory
 
 if TYPE_CHECKING:
     from quorum.storage import Storage
@@ -104,6 +104,7 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
     except OSError as error:
         raise StartError(f"data_dir {directory} cannot be used: {error.strerror}") from error
     with lock:
+        _take_restored_journal(directory)
         state = _read(directory, config)
         fresh = state is None or not (state.voters or state.agreed)
         if fresh and not config.bootstrap_expect and not config.join:
@@ -123,6 +124,29 @@ def _file(directory: Path) -> SavedFile[BootstrapState]:
 
 def _has_journal(directory: Path) -> bool:
     return any((directory / "raft").glob(JOURNAL_FILES))
+
+
+def _take_restored_journal(directory: Path) -> None:
+    """Move the files of `quorum backup restore` into `raft`; after a crash, continue with that.
+
+    That command cannot know which kind of server will use the empty directory that it is given.
+    """
+    # A directory with `applied` or `state` belongs to `quorum.serve` or SQLite, and stays theirs.
+    if any((directory / name).exists() for name in ("raft", "applied", "state")):
+        return
+    unfinished = directory / "raft.new"
+    if not (unfinished.exists() or any(directory.glob(JOURNAL_FILES))):
+        return
+    try:
+        unfinished.mkdir(mode=0o700, exist_ok=True)
+        for pattern in (JOURNAL_FILES, "snapshot-*[0-9]", "reserve"):
+            for file in sorted(directory.glob(pattern)):
+                file.rename(unfinished / file.name)
+        sync_directory(unfinished)
+        unfinished.rename(directory / "raft")
+        sync_directory(directory)
+    except OSError as error:
+        raise StartError(f"the restored data in {directory} cannot be used: {error}") from error
 
 
 def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:

@@ -34,6 +34,7 @@ RAFT_MODULES: Final = (
     "quorum.net.tcp",
     "quorum.storage.journal_storage",
     "quorum.health",
+    "quorum.remote.restricted",
 )
 """Only servers import these. They do so before gossip starts, because importing blocks."""
 RAFT_CALL_FACTOR: Final = 4

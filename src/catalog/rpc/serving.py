@@ -43,7 +43,7 @@ from catalog.rpc.request import CALLER_ADDRESS, Request, Streaming
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.rpc.workers import Workers
 from quorumkit.errors import first_error
-from quorumkit.listeners import plain_host
+from quorumkit.listeners import peer_host
 from quorumkit.system import keep_alive
 
 log = logging.getLogger("catalog")
@@ -131,7 +131,7 @@ class Serving:
 
     async def serve(self, answer: Dispatch, decoder: Decoder, stream: trio.SocketStream) -> None:
         """Serve one connection until it ends."""
-        host = _host_of(stream)
+        host = peer_host(stream)
         refusal = self._refusal(host)
         if refusal:
             log.warning("%s: %s; one more was refused", self._hello.name, refusal)
@@ -399,11 +399,3 @@ class Decoder:
             )
         request: Request[Any] = loads(body, kind, validate=True)
         return request
-
-
-def _host_of(stream: trio.SocketStream) -> str:
-    """Return the address of the caller, if the connection is still open."""
-    try:
-        return plain_host(str(stream.socket.getpeername()[0]))
-    except OSError:
-        return "nowhere"

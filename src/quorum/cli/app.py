@@ -1,4 +1,4 @@
-"""Run and operate the servers of a replicated class. Each command has its own --help."""
+"""Operate the servers of a class, of SQLite or of a registry. Each command has its own --help."""
 
 from __future__ import annotations
 

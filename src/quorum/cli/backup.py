@@ -7,6 +7,8 @@ A backup has the state after all writes that were complete when it was requested
 the file, and puts it into the empty data directory of ONE server, which becomes the only member of
 a new cluster. Start that server, and add the others with empty directories.
 
+`save` never replaces the backup of another cluster. It saves beside that file then, and fails.
+
 The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
 """
 
@@ -19,18 +21,19 @@ from pathlib import Path
 import trio
 
 from quorum.backup import restore
+from quorum.cli.options import add_servers, journal_directory, tls_of
 from quorum.core.messages import Members
 from quorum.errors import QuorumError
-from quorum.net.tls import Tls
-from quorum.remote.client import TIMEOUT, connect
+from quorum.remote.client import TIMEOUT, connect, save_backup
 from quorum.storage.journal_storage import JournalStorage
 from quorumkit.addresses import parse_address
 
 
 async def _save(options: Namespace) -> str:
-    tls = Tls(*options.tls) if options.tls else None
+    tls = tls_of(options)
+    token = options.token_file.read_text(encoding="utf-8").strip() if options.token_file else ""
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
-        index = await client.backup(options.file)
+        index = await save_backup(client, options.file, token=token)
     return f"{options.file} has the state up to entry {index}."
 
 
@@ -41,7 +44,7 @@ async def _restore(options: Namespace) -> str:
     members = Members(voters=(name,), addresses=[(name, address)] if address else [])
     storage = JournalStorage(options.directory, node=name, cluster=options.cluster)
     await restore(options.file, storage, members, first_index=options.first_index)
-    return f"Start {name} on {options.directory}, then add the other servers."
+    return f"The data is in {options.directory}. Start {name}, then add the other servers."
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -49,14 +52,14 @@ def add_arguments(parser: ArgumentParser) -> None:
     commands = parser.add_subparsers(required=True, metavar="{save,restore}")
     saving = commands.add_parser("save", help="save a backup of a running cluster")
     saving.set_defaults(action=_save)
-    saving.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    add_servers(saving)
     saving.add_argument("file", type=Path)
-    saving.add_argument("--tls", nargs=3, metavar=("CERT", "KEY", "CA"), help="PEM files")
+    saving.add_argument("--token-file", type=Path, help="for a registry with access control")
     saving.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
     restoring = commands.add_parser("restore", help="make a data directory from a backup")
     restoring.set_defaults(action=_restore)
     restoring.add_argument("file", type=Path)
-    restoring.add_argument("directory", help="an empty data directory")
+    restoring.add_argument("directory", type=journal_directory, help="an empty data directory")
     restoring.add_argument("--name", required=True, help="the name of its server")
     restoring.add_argument("--cluster", required=True, help="the name of the cluster")
     restoring.add_argument("--address", help="host:port; by default the one in the backup")

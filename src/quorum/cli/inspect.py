@@ -13,6 +13,7 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
+from quorum.cli.options import journal_directory
 from quorum.core.effects import Persist, Trim
 from quorum.errors import CorruptJournal, UnsupportedFormat
 from quorum.storage.disk import Disk, RealDisk, Source
@@ -156,7 +157,7 @@ def look(directory: Path, *, each_record: bool = False) -> list[str]:
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("directory", type=Path, help="a server's data directory")
+    parser.add_argument("directory", type=journal_directory, help="a server's data directory")
     parser.add_argument("--records", action="store_true", help="print every record")
 
 

@@ -16,16 +16,15 @@ from operator import attrgetter
 import trio
 
 from quorum.batteries.schedules import JobStatus, Schedules
+from quorum.cli.options import add_servers, tls_of
 from quorum.errors import QuorumError
-from quorum.net.tls import Tls
 from quorum.remote.client import TIMEOUT, connect
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    add_servers(parser)
     parser.add_argument("--field", help="the field of your class that has the `Schedules`")
-    parser.add_argument("--tls", nargs=3, metavar=("CERT", "KEY", "CA"), help="PEM files")
     parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
 
 
@@ -43,7 +42,7 @@ def run(options: Namespace) -> int:
 
 
 async def _read_jobs(options: Namespace) -> dict[str, JobStatus]:
-    tls = Tls(*options.tls) if options.tls else None
+    tls = tls_of(options)
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
         schedules = client.part(attrgetter(options.field)) if options.field else client
         return await schedules.read(Schedules.jobs)

@@ -13,8 +13,8 @@ from argparse import ArgumentParser, Namespace
 
 import trio
 
+from quorum.cli.options import add_servers, tls_of
 from quorum.errors import QuorumError
-from quorum.net.tls import Tls
 from quorum.remote.client import TIMEOUT, Status, connect
 
 _ACTIONS = {
@@ -29,8 +29,7 @@ _ACTIONS = {
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
-    parser.add_argument("--tls", nargs=3, metavar=("CERT", "KEY", "CA"), help="PEM files")
+    add_servers(parser)
     parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
     commands = parser.add_subparsers(dest="action", required=True)
     for name, (arguments, text) in _ACTIONS.items():
@@ -50,7 +49,7 @@ def run(options: Namespace) -> int:
 
 
 async def _request(options: Namespace) -> str:
-    tls = Tls(*options.tls) if options.tls else None
+    tls = tls_of(options)
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
         match options.action:
             case "add":

@@ -31,6 +31,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from quorum.cli.options import journal_directory
 from quorum.core.effects import Persist
 from quorum.core.events import Recovered
 from quorum.core.log import Log
@@ -66,8 +67,7 @@ def examine(
 ) -> Plan:
     """Read the directory and plan the recovery, without changing anything."""
     if not any(name.startswith("journal-") for name in disk.names(directory)):
-        hint = ". Try its folder `raft`" if "raft" in disk.names(directory) else ""
-        raise StorageError(f"{directory} has no journal: it is not a server's data directory{hint}")
+        raise StorageError(f"{directory} has no journal: it is not a server's data directory")
     try:
         lock = disk.lock(directory / "lock")
     except BlockingIOError:
@@ -112,10 +112,19 @@ def copy_files(directory: Path, copy: Path) -> None:
     try:
         for name in data_files(RealDisk(), directory):
             source = directory / name
-            (shutil.copytree if source.is_dir() else shutil.copy)(source, copy / name)
+            if source.is_dir():
+                shutil.copytree(source, copy / name, ignore=_special_files)
+            else:
+                shutil.copy(source, copy / name)
     except BaseException:
         shutil.rmtree(copy, ignore_errors=True)
         raise
+
+
+def _special_files(folder: str, names: list[str]) -> list[str]:
+    """Return the sockets and pipes of a state machine, which have no data and cannot be copied."""
+    paths = (Path(folder, name) for name in names)
+    return [path.name for path in paths if path.is_socket() or path.is_fifo()]
 
 
 def perform(plan: Plan, *, disk: Disk) -> None:
@@ -174,7 +183,9 @@ def _members(text: str) -> Members:
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("directory", type=Path, help="the data directory of one survivor")
+    parser.add_argument(
+        "directory", type=journal_directory, help="the data directory of one survivor"
+    )
     parser.add_argument(
         "--members",
         type=_members,

@@ -26,6 +26,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from quorum.cli.options import journal_directory
 from quorum.errors import CorruptJournal, QuorumError, StorageError
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.journal_files import (
@@ -130,7 +131,9 @@ def _damage(directory: Path, owner: Opening | None, disk: Disk) -> CorruptJourna
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("directory", type=Path, help="the data directory of the damaged server")
+    parser.add_argument(
+        "directory", type=journal_directory, help="the data directory of the damaged server"
+    )
     parser.add_argument(
         "--yes",
         action="store_true",

@@ -20,6 +20,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorum.cli.options import add_servers, tls_of
 from quorum.core.extensions.redundancy import TWO_VOTERS
 from quorum.core.messages import Members, NodeId
 from quorum.errors import QuorumError, Unavailable
@@ -38,8 +39,7 @@ _READY: Final = "ready"
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
-    parser.add_argument("--tls", nargs=3, metavar=("CERT", "KEY", "CA"), help="PEM files")
+    add_servers(parser)
     parser.add_argument("--timeout", type=float, default=TIMEOUT, help="seconds for each server")
 
 
@@ -79,7 +79,7 @@ def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
 async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
     """Ask the given servers for the members, and then all other members; return a row for each."""
     cluster = KnownCluster(address_list(options.servers))
-    tls = Tls(*options.tls) if options.tls else None
+    tls = tls_of(options)
     answers = await _ask_all(cluster.names, cluster, tls, options.timeout)
     greetings = [each for each in answers.values() if isinstance(each, Greeting)]
     if not greetings:

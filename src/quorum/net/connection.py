@@ -32,6 +32,7 @@ import trio
 from quorum.errors import ProtocolError
 from quorum.net.framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
+from quorumkit.listeners import peer_host
 from quorumkit.system import direct_socket
 
 TLS_HANDSHAKE = b"\x16\x03"
@@ -107,6 +108,11 @@ class Connection:
     def buffered(self) -> int:
         """The bytes of an incomplete incoming frame, and of the frames that wait to be sent."""
         return self._reader.buffered + self._outbox_bytes + self._draining_bytes
+
+    @property
+    def peer_host(self) -> str:
+        """The IP address of the other end."""
+        return peer_host(self._stream)
 
     def send(self, frames: Sequence[bytes]) -> None:
         """Send frames now, as far as the kernel takes them, and the rest as soon as it does."""

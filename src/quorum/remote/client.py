@@ -203,14 +203,7 @@ class Client:
 
         The timeout of `connect` limits the server's snapshot, but not the whole transfer.
         """
-        # A server keeps one snapshot open for each connection, so a backup has one of its own.
-        shared = self._shared
-        async with open_driver(shared.new_core(), shared.open_stream) as driver:
-            packed, size = await driver.run(shared.call("backup"))
-            mark = unpack_mark(packed)
-            snapshot = _RemoteSnapshot(shared, driver, mark.index, size)
-            await write_backup(FilePath(path), mark, snapshot, disk)
-        return mark.index
+        return await save_backup(self, FilePath(path), disk=disk)
 
     def _claim(
         self,
@@ -226,6 +219,20 @@ class Client:
 
     async def _ask(self, operation: str, *arguments: object) -> Any:
         return await self._shared.driver.run(self._shared.call(operation, *arguments))
+
+
+async def save_backup(
+    client: Client, path: FilePath, *, token: str = "", disk: Disk | None = None
+) -> Index:
+    """See `Client.backup`. A registry with access control asks for the secret of a `token`."""
+    shared = client._shared  # noqa: SLF001 - not a method, because only the command has tokens
+    request = shared.call("backup", token) if token else shared.call("backup")
+    # A server keeps one snapshot open for each connection, so a backup has one of its own.
+    async with open_driver(shared.new_core(), shared.open_stream) as driver:
+        packed, size = await driver.run(request)
+        mark = unpack_mark(packed)
+        await write_backup(path, mark, _RemoteSnapshot(shared, driver, mark.index, size), disk)
+    return mark.index
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:

@@ -29,8 +29,9 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.health import check
+from quorum.machine.command_code import command_code_of
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
-from quorum.machine.state_machine import Failed, Results, WithoutResult, error_of
+from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult, error_of
 from quorum.net import client_port
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
@@ -216,7 +217,7 @@ class Service:
                 return await server.transfer_leadership(to or None)
             case ["upgrade", int(version)]:
                 return await server.upgrade(version)
-            case ["backup"]:
+            case ["backup"] | ["backup", str()]:  # only a `RestrictedService` needs the token
                 return await self._begin_backup(connection)
             case ["backup_part", int(index), int(offset)] if offset >= 0:
                 return await self._read_backup(connection, index, offset)
@@ -245,12 +246,7 @@ class Service:
 
     @cached_property
     def _release(self) -> str:
-        """The version of the class, and a checksum of its types and of its commands' code."""
-        machine = self._replicated
-        if machine is None:
-            return "-"
-        checksum = crc32(repr((machine.release, sorted(machine.command_code.items()))).encode())
-        return f"{machine.version} ({checksum:08x})"
+        return "-" if self._replicated is None else describe_release(self._replicated)
 
     @property
     def _machine(self) -> Replicated[Any]:
@@ -458,6 +454,12 @@ class Service:
         if not old:
             return await server.add_member(new, address)
         return await server.replace_member(old, new, address)
+
+
+def describe_release(machine: StateMachine) -> str:
+    """Return the version of a machine, and a checksum of its types and of its commands' code."""
+    code = sorted((command_code_of(machine) or {}).items())
+    return f"{machine.version} ({crc32(repr((machine.release, code)).encode()):08x})"
 
 
 def _is_batch(request: list[Any]) -> bool:

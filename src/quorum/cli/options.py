@@ -1,0 +1,41 @@
+"""Arguments that several commands have: the servers, their TLS files, and a data directory."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+from os.path import isdir
+from pathlib import Path
+
+from quorum.errors import ConfigError
+from quorum.net.tls import Tls
+from quorum.settings import PREFIX, TABLES
+from quorumkit.settings import make, read
+
+
+def add_servers(parser: ArgumentParser) -> None:
+    """Declare the arguments that say how to reach a running cluster."""
+    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    parser.add_argument(
+        "--tls",
+        nargs=3,
+        metavar=("CERT", "KEY", "CA"),
+        help="PEM files; by default QUORUM_TLS_CERTIFICATE, QUORUM_TLS_KEY, QUORUM_TLS_AUTHORITY",
+    )
+
+
+def tls_of(options: Namespace) -> Tls | None:
+    """Return the files of `--tls`, or else those of the variables that a server reads too."""
+    if options.tls:
+        return Tls(*options.tls)
+    found, _ = read(None, PREFIX, tables=TABLES, error=ConfigError)
+    if "tls" not in found:
+        return None
+    tls: Tls = make(Tls, found["tls"], f"{PREFIX}TLS_...", error=ConfigError)
+    return tls
+
+
+def journal_directory(data_directory: str) -> Path:
+    """Return where a server has its journal. Those of `catalog` use the folder `raft` for it."""
+    folder = Path(data_directory, "raft")
+    # Unlike `Path.is_dir`, this leaves it to the command to report a lack of permissions.
+    return folder if isdir(folder) else folder.parent  # noqa: PTH112
