@@ -24,6 +24,10 @@ groups:
         expr: quorum_state_differs > 0
         annotations:
           summary: "{{ $labels.server }} has another state than other servers; its log has the entries"
+      - alert: CertificateExpiresSoon
+        expr: quorum_certificate_expiry_seconds < 30 * 86400
+        annotations:
+          summary: "{{ $labels.server }}: a certificate ({{ $labels.certificate }}) has less than 30 days left; its log names the file"
       - alert: JobOverdue
         expr: time() - max by (job, name) (quorum_job_next_due_timestamp_seconds) > 300
         annotations:

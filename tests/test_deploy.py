@@ -13,6 +13,7 @@ from quorum.batteries import Counter, Schedules
 from quorum.metrics import exported, exported_jobs
 from quorum.settings import load_settings
 from quorum.testing import open_cluster
+from quorumkit.certificates import EXPIRY_METRIC
 from rumor import open_agent
 from rumor.metrics import families
 
@@ -35,6 +36,7 @@ async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_cloc
         gossip = families("ada", agent.statistics())
         there |= {sample.name for family in gossip for sample in family.samples}
 
+    there.add(f"quorum_{EXPIRY_METRIC}")  # only with TLS; see catalog/test_quorum_command.py
     asked = set(re.findall(r"\b(?:quorum|rumor)_\w+", (DEPLOY / name).read_text()))
 
     assert len(asked) >= 4

@@ -28,7 +28,8 @@ from quorum.core.effects import Role
 from quorum.core.raft import Statistics
 from quorum.facades import ServerFacade
 from quorum.trio.counters import LATENCY_BOUNDS, CallMeter, Counters
-from quorum.trio.server import Server, call_meters
+from quorum.trio.server import Server, call_meters, certificate_expiry
+from quorumkit.certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
 from quorumkit.extras import from_extra
 
 with from_extra("metrics"):
@@ -105,6 +106,8 @@ class ServerCollector(Collector):
         yield from _of_statistics(self._server.statistics())
         yield from _of_counters(self._server.id, self._server.counters())
         yield from _of_calls(self._server.id, call_meters(self._server))
+        if expiry := certificate_expiry(self._server):
+            yield _of_certificates(self._server.id, expiry)
 
 
 @contextmanager
@@ -164,6 +167,13 @@ def _of_calls(server: str, meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
             errors.add_metric((server, call, name), count)
     yield latency
     yield errors
+
+
+def _of_certificates(server: str, expiry: CertificateExpiry) -> Metric:
+    metric = GaugeMetricFamily(f"quorum_{EXPIRY_METRIC}", EXPIRY_HELP)
+    for seconds, labels in expiry.samples():
+        metric.add_sample(metric.name, {"server": server} | labels, seconds)
+    return metric
 
 
 def _gauge(name: str, text: str, server: str, value: float) -> Metric:

@@ -1,13 +1,16 @@
-"""TLS contexts from certificate files, which are read again when the files change."""
+"""TLS contexts from certificate files that may change, and warnings before certificates expire."""
 
 from __future__ import annotations
 
+import logging
 import re
 import ssl
+import time
 from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from math import inf
 from os import PathLike
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -27,6 +30,13 @@ PEM_CERTIFICATE = re.compile(
 DER_LONG_FORM, DER_SEQUENCE, DER_UTC_TIME = 0x80, 0x30, 0x17
 FIRST_UTC_YEAR = "50"
 """Years with two digits are those from 1950 to 2049 (RFC 5280, 4.1.2.5.1)."""
+
+DAY_SECONDS = 86_400.0
+WARNING_SECONDS = 30 * DAY_SECONDS
+"""The warnings begin this long before a certificate expires."""
+LOOK_SECONDS = 5.0
+EXPIRY_METRIC = "certificate_expiry_seconds"
+EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
 
 
 @frozen
@@ -143,6 +153,71 @@ class Certificates:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cafile=self._authority)
         return context
+
+
+@frozen
+class CertificateWarning:
+    """A certificate that expires soon, or has expired."""
+
+    text: str
+    remedy: str
+    has_expired: bool
+
+
+class CertificateExpiry:
+    """Watches the certificates that a server or an agent uses, for its log and its metrics.
+
+    An expired certificate closes no connection. So a cluster seems healthy until a member restarts,
+    and then cannot reach any other.
+    """
+
+    def __init__(self, name: str, wall_clock: Callable[[], float] = time.time) -> None:
+        self._name = name
+        self._wall_clock = wall_clock
+        self._watched: dict[str, Certificates] = {}
+
+    def watch(self, protocol: str, certificates: Certificates) -> None:
+        """Watch the certificates of a protocol, such as `RPC` or `HTTPS`."""
+        self._watched[protocol] = certificates
+
+    def warnings(self) -> list[CertificateWarning]:
+        """Return the warnings that apply now, the most urgent one first."""
+        now, found = self._wall_clock(), []
+        for protocol, one in sorted(self._expiries(), key=lambda pair: pair[1].time):
+            left = one.time.timestamp() - now
+            if left < WARNING_SECONDS:
+                what = "authority's certificate" if one.is_authority else "certificate"
+                verb = "expires" if left > 0 else "expired"
+                when = f"{one.time:%Y-%m-%d %H:%M} UTC"
+                text = f"the {what} for {protocol} of {self._name} {verb} at {when}"
+                remedy = f"new connections fail from then on; renew {one.file}"
+                found.append(CertificateWarning(text, remedy, has_expired=left <= 0))
+        return found
+
+    async def run(self, log: Callable[[int, str], object]) -> None:
+        """Pass the level and the text of each warning to `log` when it begins, and once a day."""
+        logged: dict[CertificateWarning, float] = {}
+        while True:
+            now = trio.current_time()
+            logged = {one: logged.get(one, -inf) for one in self.warnings()}
+            for one, then in logged.items():
+                if now >= then + DAY_SECONDS:
+                    level = logging.ERROR if one.has_expired else logging.WARNING
+                    log(level, f"{one.text}: {one.remedy}")
+                    logged[one] = now
+            await trio.sleep(LOOK_SECONDS)
+
+    def samples(self) -> Iterator[tuple[float, dict[str, str]]]:
+        """Yield the value and the labels of `EXPIRY_METRIC` for each certificate."""
+        for protocol, one in self._expiries():
+            kind = "authority" if one.is_authority else "own"
+            left = one.time.timestamp() - self._wall_clock()
+            yield left, {"protocol": protocol, "certificate": kind}
+
+    def _expiries(self) -> Iterator[tuple[str, Expiry]]:
+        for protocol, certificates in self._watched.items():
+            for one in certificates.expiries():
+                yield protocol, one
 
 
 def _expiry_times(file: FilePath) -> Iterator[datetime]:

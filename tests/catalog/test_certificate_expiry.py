@@ -11,8 +11,7 @@ from cryptography import x509
 
 from catalog.config.access import AccessConfig
 from catalog.config.agent import AgentConfig
-from catalog.node.certificate_expiry import CertificateExpiry
-from quorumkit.certificates import Certificates
+from quorumkit.certificates import CertificateExpiry, Certificates
 
 
 def issue(directory: Path, authority: trustme.CA, not_after: datetime) -> Certificates:

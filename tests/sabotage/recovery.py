@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from catalog.node import server as registry_server
 from quorum.batteries import Leases, lock
 from quorum.calls import retry
 from quorum.core import membership
@@ -14,11 +15,15 @@ from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.pending.requests import Pending
 from quorum.remote.core import cluster
+from quorum.remote.restricted import RestrictedService
+from quorum.remote.service import Service
 from quorum.settings import Settings
+from quorum.storage import backup_target
 from quorum.trio import recovery, server
 from tests.sabotage.rows import Named, broken
 
 BACKUP = "tests/quorum/cli/test_backup.py::test_"
+COMMAND = "tests/catalog/test_quorum_command.py::test_"
 LOST = "tests/quorum/trio/test_lost_disks.py::test_"
 STALLED = "tests/quorum/trio/test_stalled_disk.py::test_"
 CLIENTS = Named(f"{BACKUP}clients_and_watchers_notice_a_restore_and_go_on")
@@ -30,6 +35,24 @@ TIMEOUTS = Named(f"{STALLED}calls_end_at_their_timeout")
 def recovery_keeps_id(patch):
     """A recovered cluster keeps its ID, so the old servers take it for their own."""
     patch.setattr(recovery, "recovered_id", lambda old, _: old)
+
+
+@broken(Named(f"{BACKUP}a_backup_replaces_only_those_of_its_cluster_and_of_its_predecessors"))
+def backup_replaces_any(patch):
+    """The backup of an empty cluster replaces the last copy of the data."""
+    patch.setattr(backup_target, "succeeds", lambda *_: True)
+
+
+@broken(Named(f"{COMMAND}a_backup_needs_a_management_token"))
+def backup_without_token(patch):
+    """A registry gives its backup to everybody."""
+    patch.setattr(registry_server, "_authorize_backup", lambda server, *_: server.barrier())
+
+
+@broken(Named(f"{COMMAND}all_other_requests_are_refused"))
+def registry_serves_all_requests(patch):
+    """The clients of `quorum.connect` may change a registry."""
+    patch.setattr(RestrictedService, "_perform", Service._perform)
 
 
 @broken(NUMBERS)

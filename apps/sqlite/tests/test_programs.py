@@ -84,7 +84,7 @@ def test_an_import_that_fails_gives_the_reason(tmp_path, capsys, monkeypatch):
 
 
 def test_readiness_metrics_and_backups_are_those_of_quorum(tmp_path):
-    """A restored backup has the rows, and takes further ones."""
+    """A restored or recovered server has the rows, and takes further ones."""
     old, new, backup = tmp_path / "old", tmp_path / "new", str(tmp_path / "backup")
     listen, http = address(), address()
     with (
@@ -105,6 +105,18 @@ def test_readiness_metrics_and_backups_are_those_of_quorum(tmp_path):
     ):
         db.executescript("INSERT INTO t VALUES (2)")
         assert db.execute("SELECT * FROM t").fetchall() == [(1,), (2,)]
+
+    # The server's socket has stayed in the directory, and cannot be copied.
+    assert quorum_command(["inspect", str(new)]) == 0
+    assert quorum_command(["recover", str(new), "--members", "ann", "--yes"]) == 0
+    with (
+        quorum_sqlite.serve(directory=new, members={"ann": listen}, name="ann"),
+        closing(sqlite3.connect(new, timeout=PATIENCE)) as db,
+    ):
+        db.executescript("INSERT INTO t VALUES (3)")
+        assert db.execute("SELECT * FROM t").fetchall() == [(1,), (2,), (3,)]
+        wait_until(lambda: quorum_command(["status", listen]) == 0)
+        assert quorum_command(["backup", "save", listen, backup]) == 0
 
 
 def test_the_demo_loses_no_order():

@@ -1,7 +1,7 @@
 """Backups of the whole registry: snapshots as files.
 
     catalog-snapshot/1
-    {"cluster": ..., "index": ..., "sha256": ..., "size": ..., "time": ..., "version": ...}
+    a JSON object with cluster, cluster_id, index, sha256, size, time and version
     (the image: see `catalog.store.snapshot`)
 
 The first two lines are text, and the image is what servers exchange. Saving does not disturb other
@@ -16,6 +16,7 @@ import secrets
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from hashlib import sha256
+from pathlib import Path
 from typing import Any, Final
 
 from attrs import frozen
@@ -26,6 +27,8 @@ from catalog.rpc.request import Ask
 from catalog.store.command import Refused
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
+from quorum.errors import StorageError
+from quorumkit.durable_files import write_durably
 from quorumkit.versions import check_header
 
 MARK: Final = b"catalog-snapshot/1\n"
@@ -53,10 +56,11 @@ async def save(ask: Ask) -> AsyncIterator[bytes]:
         CatalogError: the download failed; the parts so far are not a snapshot.
 
     """
-    info = await ask(Info())
     mark = await ask(OpenSnapshot())
+    info = await ask(Info())  # an agent that has reached a server knows its cluster's ID
     head = {
         "cluster": info.cluster,
+        "cluster_id": info.epoch or "",
         "index": mark.index,
         "sha256": mark.sha256.hex(),
         "size": mark.size,
@@ -72,6 +76,33 @@ async def save(ask: Ask) -> AsyncIterator[bytes]:
         yield chunk
     if digest.digest() != mark.sha256:
         raise CatalogError("the snapshot was damaged during the download: save it again")
+
+
+def write(path: Path, data: bytes) -> int:
+    """Write the joined parts from `save` to a file, and return its index; see `Registry.backup`."""
+    from quorum.storage import backup_target  # noqa: PLC0415 - a client seldom needs Raft's files
+
+    head, _ = split_head(data[: len(MARK) + HEAD_BYTES_MAX])
+    target = backup_target.choose_target(path, head["cluster_id"], head["index"])
+    write_durably(target, data, mode=0o600, shared=True)
+    backup_target.raise_if_saved_beside(path, target)
+    return int(head["index"])
+
+
+def read_image(path: Path) -> bytes:
+    """Return the image in a file of `write` or of `quorum backup save`; see `unpack` for errors."""
+    from quorum.machine import session_snapshot  # noqa: PLC0415 - as above
+    from quorum.storage import snapshot_file  # noqa: PLC0415 - as above
+    from quorum.trio.backup_file import open_backup  # noqa: PLC0415 - as above
+
+    with path.open("rb") as file:
+        if not file.peek().startswith(snapshot_file.MAGIC):
+            return unpack(file.read()).image
+    try:
+        with open_backup(path) as (_, chunks):
+            return session_snapshot.unpack(b"".join(chunks))[1]
+    except (StorageError, ValueError) as error:
+        raise ProtocolError(f"this is not an intact backup of a registry: {error}") from error
 
 
 def unpack(data: bytes) -> Saved:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Generic, TypeVar
@@ -35,7 +35,6 @@ from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
-from quorumkit.durable_files import check_replaceable, write_durably
 from quorumkit.errors import reason_of
 
 T = TypeVar("T")
@@ -201,27 +200,28 @@ class Registry(ABC):
         The file has all writes that were acknowledged before this call, and all secrets, so only
         its owner may read it. It replaces an existing file only when it is complete. Raises
         `OSError`, and the errors of a read.
+
+        Raises:
+            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+
         """
-        await trio.to_thread.run_sync(check_replaceable, Path(path))
-        parts = [part async for part in backup_file.save(self.ask)]
-        await trio.to_thread.run_sync(
-            partial(write_durably, mode=0o600, shared=True), Path(path), b"".join(parts)
-        )
-        return backup_file.index_of(parts[0])
+        data = b"".join([part async for part in backup_file.save(self.ask)])
+        return await trio.to_thread.run_sync(backup_file.write, Path(path), data)
 
     async def restore(self, path: str | Path) -> int:
         """Replace all tables, on all servers, with a file from `backup`; return the entry's index.
 
-        The file may come from another cluster with the same features. Nothing changes before its
-        last part has arrived. Raises `OSError`, and the errors of a write.
+        The file may come from another cluster with the same features, and from `quorum backup
+        save`. Nothing changes before its last part has arrived. Raises `OSError`, and the errors
+        of a write.
 
         Raises:
             ProtocolError: the file is not a backup, or is damaged; nothing was sent.
             Refused: the servers cannot read its tables; nothing was restored.
 
         """
-        saved = await trio.to_thread.run_sync(lambda: backup_file.unpack(Path(path).read_bytes()))
-        return await backup_file.restore(self.ask, saved.image)
+        image = await trio.to_thread.run_sync(backup_file.read_image, Path(path))
+        return await backup_file.restore(self.ask, image)
 
     async def members(self) -> tuple[Member, ...]:
         """Return all members that the node knows by gossip, including itself, sorted by name."""

@@ -41,7 +41,7 @@ from quorum.net.framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer, frames_by_peer
-from quorum.net.tls import Tls
+from quorum.net.tls import Tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import WILDCARDS, Address, check_address, format_address, parse_address
@@ -151,6 +151,7 @@ class TcpLinks:
         self.id = id
         self.cluster = cluster
         self.clients = ClientPort(id, tls)
+        self.certificate_expiry = None if tls is None else expiry_of(id, tls)
         self._listen = listen
         self._listener = listener
         self._tls = tls

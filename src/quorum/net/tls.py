@@ -26,7 +26,7 @@ from quorum.errors import ConfigError, ProtocolError
 from quorum.log import log_event
 from quorum.net.connection import TLS_HANDSHAKE, SecureStream, read_magic, tune
 from quorum.net.framing import MAGIC
-from quorumkit.certificates import Certificates, certificate_names, shake_hands
+from quorumkit.certificates import CertificateExpiry, Certificates, certificate_names, shake_hands
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
@@ -39,7 +39,8 @@ def check_server_name(connection: SecureStream | ssl.SSLObject, name: str) -> No
     if name not in names:
         raise ProtocolError(
             f"the certificate there is for {', '.join(names) or 'no server'}, not for {name}: "
-            f"correct the address or the certificate"
+            f"correct the address or the certificate. Write the server's name before its address, "
+            f"as in name=host:port"
         )
 
 
@@ -114,3 +115,10 @@ class Tls:
         )
         await shake_hands(secure, ProtocolError)
         return secure
+
+
+def expiry_of(server: str, tls: Tls) -> CertificateExpiry:
+    """Return the watcher of a server's certificates."""
+    expiry = CertificateExpiry(server)
+    expiry.watch("Raft", tls._certificates)  # noqa: SLF001 - not a part of the public interface
+    return expiry

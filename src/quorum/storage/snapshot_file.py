@@ -34,7 +34,7 @@ from quorumkit.versions import check_format
 SNAPSHOT_SYNC_BYTES = 16 << 20
 """A snapshot is synced after each such amount, so a sync of the log never waits behind more."""
 
-_MAGIC = b"QSNP"
+MAGIC = b"QSNP"
 _VERSION = 3
 _HEADER = struct.Struct("<4sIIQI")
 _CHECK = struct.Struct("<I")
@@ -60,7 +60,7 @@ def snapshot_head_size(mark: SnapshotMark) -> int:
 def pack_snapshot_head(mark: SnapshotMark, size: int, checksum: int) -> bytes:
     """Return the bytes that precede `size` bytes of data with this CRC-32."""
     packed = pack_mark(mark)
-    head = _HEADER.pack(_MAGIC, _VERSION, len(packed), size, checksum) + packed
+    head = _HEADER.pack(MAGIC, _VERSION, len(packed), size, checksum) + packed
     return head + _CHECK.pack(zlib.crc32(head))
 
 
@@ -77,16 +77,30 @@ class Found:
 
 def check_snapshot_format(name: str, source: Source) -> None:
     """Raise `UnsupportedFormat` if the file has an intact header of another release's format."""
+    if head := _intact_head(source):
+        _, version, *_ = _HEADER.unpack_from(head)
+        check_format(version, _VERSION, file=name, error=UnsupportedFormat)
+
+
+def _intact_head(source: Source) -> bytes:
+    """Return the part before the data, in any version of the format; empty if it is damaged."""
     header = source.read_at(_HEADER.size, 0)
-    if len(header) == _HEADER.size:
-        magic, version, mark_size, _, _ = _HEADER.unpack(header)
-        head = source.read_at(_HEADER.size + min(mark_size, MARK_BYTES_MAX) + _CHECK.size, 0)
-        if magic == _MAGIC and _is_intact(head):
-            check_format(version, _VERSION, file=name, error=UnsupportedFormat)
+    if len(header) < _HEADER.size:
+        return b""
+    magic, _, mark_size, _, _ = _HEADER.unpack(header)
+    head = source.read_at(_HEADER.size + min(mark_size, MARK_BYTES_MAX) + _CHECK.size, 0)
+    return head if magic == MAGIC and _is_intact(head) else b""
 
 
 def _is_intact(head: bytes) -> bool:
     return head.endswith(_CHECK.pack(zlib.crc32(head[: -_CHECK.size])))
+
+
+def read_mark(source: Source) -> SnapshotMark:
+    """Return the mark of a file without checking its data; ValueError if it has no intact one."""
+    if not (head := _intact_head(source)):
+        raise ValueError("it has no intact header")
+    return unpack_mark(head[_HEADER.size : -_CHECK.size])
 
 
 def check_snapshot(source: Source, mark: SnapshotMark | None = None) -> Found:
@@ -95,7 +109,7 @@ def check_snapshot(source: Source, mark: SnapshotMark | None = None) -> Found:
     if len(header) < _HEADER.size:
         raise ValueError("it is cut short")
     magic, version, mark_size, data_size, checksum = _HEADER.unpack(header)
-    if magic != _MAGIC or version != _VERSION:
+    if magic != MAGIC or version != _VERSION:
         raise ValueError(f"it is not a snapshot of format version {_VERSION}")
     start = _HEADER.size + mark_size + _CHECK.size
     if mark_size > MARK_BYTES_MAX:

@@ -13,9 +13,10 @@ import trio
 from quorum.core.messages import SnapshotMark
 from quorum.errors import StorageError
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorum.storage.backup_target import choose_target, is_of_registry, raise_if_saved_beside
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
-from quorumkit.durable_files import check_replaceable, unfinished_path
+from quorumkit.durable_files import unfinished_path
 
 T = TypeVar("T")
 
@@ -31,16 +32,16 @@ async def write_backup(
     async def run(call: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(call) if disk is None else call()
 
-    if disk is None:
-        await run(partial(check_replaceable, path))
+    target = await run(partial(choose_target, path, mark.members.cluster_id, mark.index, disk))
     unfinished = unfinished_path(path)
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
     try:
         for offset in range(0, snapshot.size, CHUNK_BYTES):
             await run(partial(draft.write, await snapshot.read(offset, CHUNK_BYTES)))
-        await run(partial(draft.save, path.name))
+        await run(partial(draft.save, target.name))
     finally:
         draft.discard()
+    raise_if_saved_beside(path, target)
 
 
 @contextmanager
@@ -49,6 +50,11 @@ def open_backup(
 ) -> Iterator[tuple[SnapshotMark, Iterator[bytes]]]:
     """Check a backup, and yield its mark and the chunks of its state. This blocks."""
     with closing((disk or RealDisk()).open(path)) as source:
+        if is_of_registry(source):
+            raise StorageError(
+                f"{path} was saved by `Registry.backup` or `catalog snapshot save`: start the "
+                f"registry, and restore it with `Registry.restore` or `catalog snapshot restore`"
+            )
         check_snapshot_format(str(path), source)
         try:
             backup = check_snapshot(source)

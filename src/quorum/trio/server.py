@@ -56,6 +56,7 @@ from quorum.trio.recovery import finish_recovery
 from quorum.trio.replay_check import applied_index_of, replay, stop_without_leader, without_tail
 from quorum.trio.upgrade import upgrade
 from quorumkit.addresses import WILDCARDS, parse_address
+from quorumkit.certificates import CertificateExpiry
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
@@ -299,6 +300,10 @@ class Server:
         The file has all commands that were complete before this call. It replaces an existing file
         only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the
         errors of `read_barrier` and `take_snapshot`.
+
+        Raises:
+            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+
         """
         mark, snapshot = await open_current_snapshot(self)
         with closing(snapshot):
@@ -463,6 +468,12 @@ def call_meters(server: Server) -> Mapping[str, CallMeter]:
     return server._meters  # noqa: SLF001 - not a part of the public interface
 
 
+def certificate_expiry(server: Server) -> CertificateExpiry | None:
+    """Return the watcher of a server's certificates, if its links have one."""
+    links = server._loop.links  # noqa: SLF001 - not a part of the public interface
+    return getattr(links, "certificate_expiry", None)
+
+
 def watch_turn(server: Server) -> AbstractAsyncContextManager[None]:
     """See `MachineHost.watch_turn`."""
     return server._loop.host.watch_turn()  # noqa: SLF001 - not a part of the public interface
@@ -563,6 +574,10 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
         )
 
 
+def _log_expiry(server: NodeId, level: int, warning: str) -> None:
+    log_event(level, "certificate_expires", "%(warning)s", server=server, warning=warning)
+
+
 async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     id: NodeId,
     host: MachineHost,
@@ -644,6 +659,8 @@ async def open_server(
                     seconds = max(NO_LEADER_SECONDS_MIN, 10 * config.election_timeout)
                     server = Server(loop)
                     nursery.start_soon(_warn_without_leader, server, seconds)
+                    if expiry := certificate_expiry(server):
+                        nursery.start_soon(expiry.run, partial(_log_expiry, id))
                     if distrust:
                         nursery.start_soon(
                             loop.supervise, partial(stop_without_leader, loop, distrust)

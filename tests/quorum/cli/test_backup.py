@@ -109,6 +109,26 @@ async def test_a_backup_does_not_replace_a_pipe(tmp_path):
     assert pipe.is_fifo()
 
 
+async def test_a_backup_replaces_only_those_of_its_cluster_and_of_its_predecessors(tmp_path):
+    """Neither a cluster that was founded by accident nor the servers from before a restore may."""
+    file, original = tmp_path / "backup", MemoryStorage(members=ALONE)
+    file.touch()
+
+    async def save(storage):
+        async with serve(storage, 0) as app:
+            await app.server.backup(file)
+
+    await save(original)
+    await save(await restored(file))
+    kept = file.read_bytes()
+    for other in (MemoryStorage(members=ALONE), original):
+        with pytest.raises(FileExistsError, match="another cluster"):
+            await save(other)
+
+    assert kept == file.read_bytes()
+    assert 2 == len([await restored(beside) for beside in tmp_path.glob("backup.*")])
+
+
 async def test_backups_touch_no_other_file_and_may_overlap(tmp_path):
     """All of them used to write `app.new` first."""
     (tmp_path / "app.new").write_text("kept")

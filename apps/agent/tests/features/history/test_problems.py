@@ -8,8 +8,8 @@ from typing import Any
 
 import trio
 
-from catalog.node.certificate_expiry import CertificateExpiry
 from catalog_agent.features.history.problems import LOOK_SECONDS, ProblemReports
+from quorumkit.certificates import CertificateExpiry
 
 
 def reporter(lost, directory=None):

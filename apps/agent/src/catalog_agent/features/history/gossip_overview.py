@@ -13,7 +13,6 @@ from catalog.extend import Guard, Handler, KnownAgents, Part, Request
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.services.checks import worst
-from catalog.node.certificate_expiry import CertificateExpiry
 from catalog.rpc.codec import unpacked
 from catalog_agent.features.history.overview import failing_first, member_problems, summarize
 from catalog_agent.features.history.problems import certificate_problems
@@ -23,6 +22,7 @@ from catalog_agent.features.history.requests import (
     OverviewReport,
     ServiceSummary,
 )
+from quorumkit.certificates import CertificateExpiry
 
 
 class GossipOverview(Part):

@@ -24,7 +24,7 @@ from catalog_agent.features.history.values import Problem
 
 if TYPE_CHECKING:
     from catalog import RunningNode
-    from catalog.node.certificate_expiry import CertificateExpiry
+    from quorumkit.certificates import CertificateExpiry
 
 
 log = logging.getLogger("catalog")
