@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 from datetime import UTC, datetime, timedelta
+from math import inf
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -21,6 +22,7 @@ import quorum
 import quorum.metrics
 from catalog import AccessConfig, AgentConfig
 from catalog.features.acl import ChangeAccess, Policy, SetPolicy, SetToken, Token
+from catalog.features.local.registrar import Registrar
 from quorum.batteries import Counter
 from quorum.cli.app import main
 from quorumkit.nursery import background_tasks
@@ -37,7 +39,7 @@ QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.2)
 
 
 def settings(name: str = "s1", **changes: Any) -> AgentConfig:
-    usual = {"bind": free_address(), "bootstrap_expect": 1, "raft": QUICK}
+    usual: dict[str, Any] = {"bind": free_address(), "bootstrap_expect": 1, "raft": QUICK}
     return AgentConfig(name, **(FAST | usual | changes))
 
 
@@ -225,7 +227,7 @@ async def test_a_registry_is_restored_and_recovered_in_its_data_dir(tmp_path, ev
     async def run_agent(task_status):
         async with catalog.open_catalog(settings("c1", server=False, **joining)) as agent:
             await agent.register(catalog.Service("web", port=80))
-            task_status.started()
+            task_status.started(agent)
             await trio.sleep_forever()
 
     async with background_tasks() as nursery:
@@ -233,8 +235,9 @@ async def test_a_registry_is_restored_and_recovered_in_its_data_dir(tmp_path, ev
             await server.put("key", b"saved")
             assert await succeeds("backup", "save", config.bind, file)
             await server.put("key", b"lost")
-            await nursery.start(run_agent)
+            agent = await nursery.start(run_agent)
             await eventually(lambda: has_web(server))
+        agent.node.part(Registrar).anti_entropy._compare_at = inf  # no regular comparison helps
         assert not await restore(file, directory)
         shutil.rmtree(directory)
         assert await restore(file, directory)

@@ -42,9 +42,11 @@ async def _restore(options: Namespace) -> str:
     if address:
         parse_address(address)
     members = Members(voters=(name,), addresses=[(name, address)] if address else [])
-    storage = JournalStorage(options.directory, node=name, cluster=options.cluster)
+    # The storage refuses an empty text, which as a path would be the working directory.
+    directory = options.directory and journal_directory(options.directory)
+    storage = JournalStorage(directory, node=name, cluster=options.cluster)
     await restore(options.file, storage, members, first_index=options.first_index)
-    return f"The data is in {options.directory}. Start {name}, then add the other servers."
+    return f"Start {name} on {options.directory}, then add the other servers."
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -59,7 +61,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     restoring = commands.add_parser("restore", help="make a data directory from a backup")
     restoring.set_defaults(action=_restore)
     restoring.add_argument("file", type=Path)
-    restoring.add_argument("directory", type=journal_directory, help="an empty data directory")
+    restoring.add_argument("directory", help="an empty data directory")
     restoring.add_argument("--name", required=True, help="the name of its server")
     restoring.add_argument("--cluster", required=True, help="the name of the cluster")
     restoring.add_argument("--address", help="host:port; by default the one in the backup")

@@ -55,6 +55,7 @@ from catalog.features.services.values import Node, NodeView, Service
 from catalog.rpc.request import Ask, answers
 from catalog.store.command import Refused
 from catalog.store.query import Reply
+from quorumkit.cluster_ids import succeeds
 from quorumkit.outage import Outage
 
 if TYPE_CHECKING:
@@ -368,13 +369,13 @@ class AntiEntropy:
     async def follow(self, agents: KnownAgents) -> None:
         """Follow this agent's address, and compare everything soon after a server has joined.
 
-        A new server may lack what the others had.
+        A new server may lack what the others had, and so may a restored or recovered cluster.
         """
         while True:
-            known = agents.servers.keys()
+            known, cluster_id = agents.servers.keys(), agents.identity.id
             await agents.wait_change()
             self.local.node = evolve(self.local.node, address=agents.me.address[0])
-            if agents.servers.keys() - known:
+            if agents.servers.keys() - known or succeeds(agents.identity.id, cluster_id):
                 self.compare_soon()
 
     def compare_soon(self) -> None:

@@ -30,6 +30,7 @@ from catalog.features.services.commands import DeregisterNode, DeregisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import Node, Service
 from catalog.limits import META_VALUE_CHARS_MAX
+from catalog.rpc.identity import ClusterIdentity
 from catalog.store.query import Reply
 from catalog.store.write import Write, encode
 from tests.catalog.stores import Registry
@@ -348,6 +349,8 @@ async def test_a_burst_of_registrations_shares_files(
 
 class KnownAgents:
     """A stub of the member list that signals changes."""
+
+    identity = ClusterIdentity()
 
     def __init__(self) -> None:
         self.servers = {"s1": ("h", 1)}
