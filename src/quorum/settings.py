@@ -110,9 +110,9 @@ class Settings:
     directory: Path = field(converter=_directory)
     """The directory for this server's journal and snapshots, which must contain nothing else."""
     members: Mapping[NodeId, str] = field(factory=dict, converter=parse_members)
-    """The members with which the cluster is bootstrapped, and their present addresses
-    (`host:port`). Never change the names. A server that is not listed waits until it is added
-    (`Server.add_member`)."""
+    """The members with which the cluster is bootstrapped, and where to look for them
+    (`host:port`). Later each server tells the cluster its own address. Never change the names. A
+    server that is not listed waits until it is added (`Server.add_member`)."""
     listen: str = field()
     """`host:port`; by default this server's address in `members`. If that has a host name other
     than `localhost`, the server listens on all addresses of its machine, at that port. A name says

@@ -26,7 +26,6 @@ from quorum.core.messages import Members
 from quorum.errors import QuorumError
 from quorum.remote.client import TIMEOUT, connect, save_backup
 from quorum.storage.journal_storage import JournalStorage
-from quorumkit.addresses import parse_address
 
 
 async def _save(options: Namespace) -> str:
@@ -38,10 +37,8 @@ async def _save(options: Namespace) -> str:
 
 
 async def _restore(options: Namespace) -> str:
-    name, address = options.name, options.address
-    if address:
-        parse_address(address)
-    members = Members(voters=(name,), addresses=[(name, address)] if address else [])
+    name = options.name
+    members = Members(voters=(name,))
     # The storage refuses an empty text, which as a path would be the working directory.
     directory = options.directory and journal_directory(options.directory)
     storage = JournalStorage(directory, node=name, cluster=options.cluster)
@@ -64,7 +61,6 @@ def add_arguments(parser: ArgumentParser) -> None:
     restoring.add_argument("directory", help="an empty data directory")
     restoring.add_argument("--name", required=True, help="the name of its server")
     restoring.add_argument("--cluster", required=True, help="the name of the cluster")
-    restoring.add_argument("--address", help="host:port; by default the one in the backup")
     restoring.add_argument("--first-index", type=int, help="by default the time in microseconds")
 
 

@@ -295,6 +295,15 @@ async def _receive_some(stream: trio.abc.Stream, most: int = READ_BYTES) -> byte
         raise ConnectionError("the connection broke: the other end's log may say why") from error
 
 
+def remote_host(stream: Stream) -> str:
+    """Return the IP address of the other end; empty if the connection has broken, or has none."""
+    raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+    try:
+        return str(raw.socket.getpeername()[0]).removeprefix("::ffff:")
+    except OSError:
+        return ""
+
+
 def tune(stream: trio.SocketStream) -> None:
     """Disable Nagle's algorithm, so that small frames are sent immediately."""
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -3,7 +3,8 @@
 Both ends of a connection send on it, so a server can answer one whose address it does not know
 yet. When two servers dial each other at the same moment there are two connections, and each end
 sends on the one that it has seen last; when that ends, it goes back to the other. Connections that
-carry no data any more are noticed and replaced (`quorum.net.connection`).
+carry no data any more are noticed and replaced (`quorum.net.connection`). How a server that has
+moved is found is explained in `quorum.net.addresses`.
 
 With `tls` only servers are accepted that prove their names (see `quorum.net.tls`). Without it,
 every program that reaches the port and names the cluster is accepted, so protect the port.
@@ -23,10 +24,18 @@ import trio
 
 from quorum.config import Config
 from quorum.core.effects import Send
-from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
+from quorum.core.messages import (
+    ANONYMOUS,
+    ClusterId,
+    Identity,
+    InstallSnapshot,
+    NodeId,
+    ServerId,
+)
 from quorum.errors import ConfigError, ProtocolError, QuorumError, WrongCluster
 from quorum.log import log_event
 from quorum.net import snapshot_transfer as transfer
+from quorum.net.announcer import Announcer
 from quorum.net.client_port import ClientPort
 from quorum.net.connection import (
     CHECK_SECONDS,
@@ -35,12 +44,13 @@ from quorum.net.connection import (
     Connection,
     Stream,
     greet,
+    remote_host,
     welcome,
 )
 from quorum.net.framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
-from quorum.net.peer import Peer, frames_by_peer
+from quorum.net.peer import Peer, Process, frames_by_peer
 from quorum.net.tls import Tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
@@ -89,9 +99,8 @@ class TcpLinks:
         listen: host and port on which to listen; port 0 is any free one (see `address`).
         listener: used instead of `listen`. Its streams still begin with `MAGIC`, so look at their
             first bytes with `MSG_PEEK`.
-        addresses: where peers listen (`host:port`). The link also learns the addresses in each new
-            configuration (`Members.addresses`). Those given here replace the ones that the server
-            finds on its disk when it starts, so that a whole cluster can move.
+        addresses: where to look for the servers (`host:port`) if the cluster has stored no address
+            (`Members.addresses`), or they do not answer there. This server announces its own entry.
         config: the same as the server's.
         tls: with it both ends of each connection prove their names, and the traffic is encrypted.
             Either all servers use it, or none.
@@ -143,9 +152,7 @@ class TcpLinks:
         try:
             if listen is not None:
                 check_address(*listen)
-            self._addresses = dict(addresses or {})
-            for address in self._addresses.values():
-                parse_address(address)
+            given = {name: parse_address(text) for name, text in (addresses or {}).items()}
         except ValueError as error:
             raise ConfigError(f"TcpLinks of {id}: {error}") from error
         self.id = id
@@ -163,6 +170,16 @@ class TcpLinks:
             bootstrap_wait = 0.0 if has_new_port else usual
         self._bootstrap_wait, self._await_founders = bootstrap_wait, await_founders
         self._peers: dict[NodeId, Peer] = {}
+        self.announcer = Announcer(
+            id,
+            given.pop(id, None),
+            self._peers,
+            dial=self._dial_if_needed,
+            open_probe=self._open_probe,
+            random=self._random,
+        )
+        for name, address in given.items():
+            self._peer(name).given = address
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
         self._receiver: Receiver | None = None
@@ -187,23 +204,17 @@ class TcpLinks:
         return self._address
 
     @property
-    def own_address(self) -> str | None:
-        """Where others can reach this server, by its settings; None if that is not known."""
-        given = self._addresses.get(self.id)
-        return given if given and parse_address(given)[1] else self._address
-
-    @property
     def peer_addresses(self) -> dict[NodeId, str]:
         """The known addresses (`host:port`) of other servers."""
         peers = self._peers.items()
-        return {name: format_address(peer.address) for name, peer in peers if peer.address}
+        return {name: format_address(peer.addresses[0]) for name, peer in peers if peer.addresses}
 
     def learn(self, peer: NodeId, address: str) -> None:
         """See `Link.learn`. `0.0.0.0` and `::` do not replace a known host."""
         known = self._peer(peer)
         try:
             host, port = parse_address(address)
-            if host in WILDCARDS and known.address and known.address[1] == port:
+            if host in WILDCARDS and known.addresses and known.addresses[0][1] == port:
                 return
             known.address = host, port
         except ValueError as error:
@@ -228,8 +239,6 @@ class TcpLinks:
     ) -> None:
         """See `Link.run`."""
         self._receiver, self._own = receiver, OwnIdentity(receiver.identity)
-        for name, address in self._addresses.items():
-            self.learn(name, address)
         listeners = await self._open_listeners()
         try:
             async with trio.open_nursery() as nursery:
@@ -259,7 +268,10 @@ class TcpLinks:
     ) -> None:
         """See `Link.send_snapshot`."""
         peer = self._peers.get(to) or self._new_peer(to)
-        stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT)
+        addresses, server_id = peer.addresses, ""
+        if process := peer.process:  # it cannot store a new address before it has the snapshot
+            addresses, server_id = addresses + peer.candidates(process), process.server_id
+        stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT, addresses, server_id)
         try:
             rate, wait = self._snapshot_rate, trio.CancelScope()
             peer.receipt_wait = wait
@@ -274,32 +286,32 @@ class TcpLinks:
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
         """See `FindsCluster`: give unknown peers time to call, and ask all known addresses.
 
-        With `await_founders`, a founding member is asked until it answers; without, it is asked
-        once. Any other peer counts as down at once only if its port is closed; see
-        `SEARCH_SECONDS`.
+        With `await_founders`, a founding member is asked until it answers, also if its address is
+        not known yet; without, it is asked once. Any other peer counts as down at once only if its
+        port is closed; see `SEARCH_SECONDS`.
         """
         found: tuple[NodeId, ClusterId] | None = None
 
-        async def ask(peer: Peer) -> None:
+        async def ask(name: NodeId) -> None:
             nonlocal found
-            if cluster_id := await self._ask_cluster_id(peer, is_founder=peer.name in founders):
-                found = peer.name, cluster_id
+            if cluster_id := await self._ask_cluster_id(name, is_founder=name in founders):
+                found = name, cluster_id
                 nursery.cancel_scope.cancel()
 
         await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
         async with trio.open_nursery() as nursery:
-            for peer in self._peers.values():
-                if peer.address is not None and peer.name != self.id:
-                    nursery.start_soon(ask, peer)
+            awaited = founders if self._await_founders else ()
+            for name in sorted({*self.peer_addresses, *awaited} - {self.id}):
+                nursery.start_soon(ask, name)
         return found
 
-    async def _ask_cluster_id(self, peer: Peer, *, is_founder: bool) -> ClusterId:
+    async def _ask_cluster_id(self, name: NodeId, *, is_founder: bool) -> ClusterId:
         """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
         deadline = trio.current_time() + SEARCH_SECONDS
         while not self._hello().identity.cluster_id:
-            began = trio.current_time()
+            peer, began = self._peer(name), trio.current_time()
             try:
-                stream, hello, _ = await self._connect(peer, Purpose.MESSAGES)
+                stream, hello, _ = await self._connect(peer, Purpose.MESSAGES, peer.addresses)
             except DialError as error:
                 now = trio.current_time()
                 # The peer, or the name service, has not answered at all.
@@ -329,6 +341,8 @@ class TcpLinks:
             raise OSError(error.errno, why) from error
         port = listeners[0].socket.getsockname()[1]
         self._address = format_address((host, port))
+        self.announcer.own.listen = host, port
+        self.announcer.has_fixed_port = self._listen[1] != 0
         return listeners
 
     async def _serve(self, raw: trio.SocketStream) -> None:
@@ -351,6 +365,9 @@ class TcpLinks:
             with trio.fail_after(HANDSHAKE_TIMEOUT):
                 stream, hello, reader = await self._welcome(raw)
             caller = hello.sender
+            if hello.purpose is Purpose.PROBE:
+                await self.announcer.answer_probe(stream, reader)
+                return
             if caller == self.id:
                 raise ProtocolError("it has our own name: give each server a unique name")
             if hello.purpose is Purpose.SNAPSHOT:
@@ -358,7 +375,7 @@ class TcpLinks:
             else:
                 peer = self._peer(hello.sender)
                 peer.check_caller(hello.identity)
-                await self._exchange_messages(stream, reader, peer, hello.identity)
+                await self._exchange_messages(stream, reader, peer, hello)
         except trio.TooSlowError:
             self._log_closed(caller, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
@@ -381,7 +398,8 @@ class TcpLinks:
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"
-        return Hello(self.cluster, self.id, purpose, self._receiver.identity)
+        identity, announcement = self._receiver.identity, self.announcer.announcement
+        return Hello(self.cluster, self.id, purpose, identity, announcement=announcement)
 
     def _check_cluster(self, name: NodeId, theirs: Identity) -> None:
         assert self._receiver is not None, "the server runs"
@@ -421,11 +439,12 @@ class TcpLinks:
             self._resume_cache.clear()
 
     async def _exchange_messages(
-        self, stream: Stream, reader: FrameReader, peer: Peer, identity: Identity
+        self, stream: Stream, reader: FrameReader, peer: Peer, hello: Hello
     ) -> None:
         """Exchange messages until the connection ends."""
         assert self._receiver is not None
         assert self._nursery is not None
+        identity, announced = hello.identity, hello.announcement
         self._check_cluster(peer.name, identity)
         receiver, name, began = self._receiver, peer.name, trio.current_time()
         connection = Connection(
@@ -438,7 +457,8 @@ class TcpLinks:
         sender = Sender(name, identity, self._hello)
         if self._own.frames:
             connection.send(self._own.frames)
-        peer.opened(connection, identity.server_id)
+        host = remote_host(stream) if announced.listen else ""
+        peer.opened(connection, Process(identity.server_id, announced, host))
         text = "%(server)s is connected to %(peer)s"
         if peer.outage.ended():
             log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=name)
@@ -457,7 +477,7 @@ class TcpLinks:
             peer.closed(connection, lasted=trio.current_time() - began > LASTING_SECONDS)
             if peer.checks:
                 self._dial_if_needed(peer)
-            if peer.address is None and not peer.connections:
+            if not peer.addresses and not peer.connections:
                 self._peers.pop(name, None)
 
     async def _check_connections(self) -> None:
@@ -471,21 +491,23 @@ class TcpLinks:
     # Dialling.
 
     def _dial_if_needed(self, peer: Peer) -> None:
-        if self._nursery is not None and not peer.dialling and peer.address is not None:
+        if self._nursery is not None and not peer.dialling and peer.addresses:
             peer.dialling = True
             self._nursery.start_soon(self._dial, peer)
 
     async def _dial(self, peer: Peer) -> None:
         """Connect to a peer whenever a connection is needed, and use that connection.
 
-        One is needed to send queued frames, or to check whether the peer's process has stopped.
+        One is needed to send queued frames, to announce this server's address, or to check whether
+        the peer's process has stopped. That check must not wait for an outdated address.
         """
-        while not peer.connections and (peer.waiting or peer.checks):
-            is_refused = False
+        while not peer.connections and (peer.waiting or peer.checks or peer.is_wanted):
+            is_refused = peer.is_wanted = False
+            addresses = peer.addresses[:1] if peer.checks else peer.addresses
             try:
-                stream, hello, reader = await self._connect(peer, Purpose.MESSAGES)
+                stream, hello, reader = await self._connect(peer, Purpose.MESSAGES, addresses)
                 async with stream:
-                    await self._exchange_messages(stream, reader, peer, hello.identity)
+                    await self._exchange_messages(stream, reader, peer, hello)
             except (OSError, QuorumError) as error:
                 if not peer.connections:  # the peer may have called meanwhile
                     self._log_unreachable(peer, str(error))
@@ -515,16 +537,32 @@ class TcpLinks:
             self._unknown.add(name)
             self._log_unreachable(self._new_peer(name), _NO_ADDRESS)
 
-    async def _connect(self, peer: Peer, purpose: Purpose) -> tuple[Stream, Hello, FrameReader]:
-        """Return a connection after its handshake, or raise `DialError`."""
-        if peer.address is None or self._nursery is None:
+    async def _open_probe(self, name: NodeId, server_id: ServerId, address: Address) -> Stream:
+        peer = self._new_peer(name)  # a dialler of its own does not disturb other attempts
+        stream, _, _ = await self._connect(peer, Purpose.PROBE, [address], server_id)
+        return stream
+
+    async def _connect(
+        self, peer: Peer, purpose: Purpose, addresses: Sequence[Address], server_id: ServerId = ""
+    ) -> tuple[Stream, Hello, FrameReader]:
+        """Return a connection after its handshake, or raise `DialError`.
+
+        The first address is tried first. With `server_id`, only that data directory is accepted.
+        """
+        if not addresses or self._nursery is None:
             raise DialError(f"the address of {peer.name} is not known")
-        peer.dialler.update([peer.address])
-        handshake = partial(self._introduce, peer.name, purpose)
+        peer.dialler.update(addresses)
+        peer.dialler.prefer(addresses[0])
+        handshake = partial(self._introduce, peer.name, server_id, purpose)
         return await on_trio.dial(peer.dialler, handshake, self._nursery)
 
     async def _introduce(
-        self, name: NodeId, purpose: Purpose, raw: trio.SocketStream, _address: Address
+        self,
+        name: NodeId,
+        server_id: ServerId,
+        purpose: Purpose,
+        raw: trio.SocketStream,
+        _address: Address,
     ) -> tuple[Stream, Hello, FrameReader]:
         """Exchange handshakes; the other end must be the server that the address was given for."""
         ours = self._hello(purpose)
@@ -536,4 +574,6 @@ class TcpLinks:
             hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=b"")
         if hello.sender != name:
             raise ProtocolError(f"{hello.sender} is there, not {name}: correct the address")
+        if server_id not in ("", hello.identity.server_id):
+            raise ProtocolError(f"a server {name} with another data directory is there: stop it")
         return stream, hello, reader

@@ -6,7 +6,8 @@ first one each way is a `Hello`; its purpose decides what follows: messages, or 
 
 A `Hello` offers a range of versions (`quorumkit.versions`), and its layout is the same in all of
 them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five texts · additions of
-later releases, which are ignored. All other bodies have the highest version that both ends offer.
+later releases, which are ignored. The first addition is an optional `Announcement`: index u64 · two
+lengths u16 · two addresses. All other bodies have the highest version that both ends offer.
 
 Each other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
 comparisons, and nothing is guessed or coerced: a body is exactly what `encode` makes, or it is a
@@ -49,6 +50,7 @@ from quorum.core.messages import (
     Forward,
     ForwardReply,
     Identity,
+    Index,
     InstallSnapshot,
     Kind,
     Message,
@@ -64,6 +66,7 @@ from quorum.core.messages import (
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
+from quorumkit.addresses import Address, format_address, parse_address
 from quorumkit.versions import Versions, negotiate
 
 __all__ = [
@@ -89,6 +92,19 @@ class Purpose(IntEnum):
 
     MESSAGES = 0
     SNAPSHOT = 1
+    PROBE = 2
+    """One frame follows, with the address that was dialled. Servers of 0.4 are never probed."""
+
+
+@frozen
+class Announcement:
+    """What a server says about its own address; see `quorum.net.addresses`."""
+
+    given: Address | None = None
+    """Its own entry in the setting `members`."""
+    listen: Address | None = None
+    members_index: Index = 0
+    """The index of its configuration, which tells the newer of two servers with one name."""
 
 
 @frozen
@@ -103,6 +119,7 @@ class Hello:
     version: int = VERSION
     """The newest version of the protocol that the sender speaks."""
     oldest_version: int = VERSION
+    announcement: Announcement = Announcement()
 
 
 @frozen
@@ -138,6 +155,7 @@ _DIGESTS_BODY = struct.Struct("<BBQHB")
 _DIGESTS_ROW = struct.Struct("<BHB")  # the lengths of name and environment, and the digests' count
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
 _HELLO_BODY = struct.Struct("<BBBBBBBBB")
+_ANNOUNCEMENT = struct.Struct("<QHH")
 _CHUNK_BODY = struct.Struct("<BBQQ")
 
 
@@ -357,7 +375,30 @@ def encode_hello(hello: Hello) -> bytes:
     if max(map(len, texts)) > NAME_BYTES_MAX or not all(texts[:2]):
         raise ProtocolError(f"a name must have 1 to {NAME_BYTES_MAX} bytes")
     head = (hello.version, _HELLO, hello.oldest_version, hello.purpose)
-    return _HELLO_BODY.pack(*head, *map(len, texts)) + b"".join(texts)
+    body = _HELLO_BODY.pack(*head, *map(len, texts)) + b"".join(texts)
+    return body + _pack_announcement(hello.announcement)
+
+
+def _pack_announcement(announced: Announcement) -> bytes:
+    if announced == Announcement():
+        return b""
+    addresses = announced.given, announced.listen
+    texts = [format_address(one).encode() if one else b"" for one in addresses]
+    return _ANNOUNCEMENT.pack(announced.members_index, *map(len, texts)) + b"".join(texts)
+
+
+def _read_announcement(data: bytes) -> Announcement:
+    """Return an empty announcement if the additions to a handshake do not begin with one."""
+    try:
+        index, *lengths = _ANNOUNCEMENT.unpack_from(data)
+        edges = accumulate(lengths, initial=_ANNOUNCEMENT.size)
+        given, listen = (
+            parse_address(data[start:stop].decode()) if start < stop else None
+            for start, stop in pairwise(edges)
+        )
+    except (struct.error, ValueError):
+        return Announcement()
+    return Announcement(given, listen, index)
 
 
 def is_hello(data: bytes) -> bool:
@@ -384,7 +425,8 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
         version, type_, oldest, purpose, *lengths = _HELLO_BODY.unpack_from(data)
         edges = list(accumulate(lengths, initial=_HELLO_BODY.size))
         cluster, sender, *ids = [data[start:stop].decode() for start, stop in pairwise(edges)]
-        hello = Hello(cluster, sender, Purpose(purpose), Identity(*ids), version, oldest)
+        announced = _read_announcement(data[edges[-1] :])
+        hello = Hello(cluster, sender, Purpose(purpose), Identity(*ids), version, oldest, announced)
     except (struct.error, ValueError) as error:
         raise ProtocolError(f"the first frame is not a handshake: {error}") from error
     if type_ != _HELLO or edges[-1] > len(data) or not all(lengths[:2]):

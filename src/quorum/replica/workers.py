@@ -20,7 +20,7 @@ from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.replica.serve import serve
 from quorum.settings import Settings, load_settings
 from quorum.storage.disk import RealDisk
-from quorumkit.addresses import parse_address
+from quorumkit.addresses import WILDCARDS, parse_address
 from quorumkit.nursery import background_tasks
 from quorumkit.system import lock_file
 
@@ -72,8 +72,10 @@ async def serve_and_connect(
 
 
 def _servers(settings: Settings) -> list[str]:
-    addresses = {settings.name: settings.listen, **settings.members}
-    return [f"{name}={address}" for name, address in addresses.items()]
+    addresses = list(settings.members.items())
+    if settings.name not in settings.members or parse_address(settings.listen)[0] not in WILDCARDS:
+        addresses.append((settings.name, settings.listen))  # its entry in `members` may be outdated
+    return [f"{name}={address}" for name, address in addresses]
 
 
 async def _serve_when_free(

@@ -42,9 +42,11 @@ from quorum.machine.state_machine import (
     succeeded,
 )
 from quorum.net.link import FindsCluster, Link
+from quorum.net.tcp import TcpLinks
 from quorum.pending.futures import stopped
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
+from quorum.trio.addresses import keep_address
 from quorum.trio.backup_file import write_backup
 from quorum.trio.clean_stop import save_state
 from quorum.trio.counters import CallMeter, Counters
@@ -202,8 +204,9 @@ class Server:
         up and takes its place, so stop it only when the new one is ready. A learner is replaced at
         once, by a learner. See `add_member` for the errors.
 
-        A server that restarts under its name with an empty disk rejoins without this call. If it
-        has moved to another address, pass its name as both `old` and `new`.
+        A server that restarts under its name rejoins without this call, also with an empty disk or
+        at another address. Only if it knows no member's address, or servers of 0.4 are left, pass
+        its name as both `old` and `new` to tell the cluster where it is.
         """
         statistics = self.statistics()
         members = statistics.members
@@ -215,6 +218,8 @@ class Server:
     async def _exchange_members(
         self, old: NodeId | None, new: NodeId | None, address: str | None
     ) -> Index:
+        if self._loop.storing_address is not None:  # the leader would refuse a second change
+            await self._loop.storing_address.wait()
         statistics = self.statistics()
         members = statistics.members
         if (old is not None and old not in members.everyone) or new in members.everyone:
@@ -226,8 +231,6 @@ class Server:
             raise ValueError(f"{old} is the only voter")
         if address is not None:
             _check_new_address(members, old, address)
-        if members.everyone == (self.id,):
-            members = _with_own_address(members, getattr(self._loop.links, "own_address", None))
         wanted = _exchanged(members, old, new, address)
         return await self.change_members(wanted, expected=statistics.members_index)
 
@@ -431,15 +434,6 @@ def _check_new_address(members: Members, old: NodeId | None, address: str) -> No
                 f"{address} is the address of {name}; give the new server an address of its own, "
                 f"or let it replace {name}"
             )
-
-
-def _with_own_address(members: Members, own_address: str | None) -> Members:
-    """Replace the sole member's loopback or wildcard address, which a new server could not dial."""
-    (name,) = members.everyone
-    host = dict(members.addresses).get(name, "").rpartition(":")[0].strip("[]")
-    if own_address is None or host not in (*WILDCARDS, "127.0.0.1", "::1", "localhost"):
-        return members
-    return attrs.evolve(members, addresses=[(name, own_address)])
 
 
 def _exchanged(
@@ -661,6 +655,9 @@ async def open_server(
                     nursery.start_soon(_warn_without_leader, server, seconds)
                     if expiry := certificate_expiry(server):
                         nursery.start_soon(expiry.run, partial(_log_expiry, id))
+                    if isinstance(links, TcpLinks):
+                        keep = partial(keep_address, loop, links.announcer, nursery)
+                        nursery.start_soon(loop.supervise, keep)
                     if distrust:
                         nursery.start_soon(
                             loop.supervise, partial(stop_without_leader, loop, distrust)

@@ -172,6 +172,10 @@ class Dialler:
             is_named = not is_ip_address(host)
             self._servers.append(_Server((host, port), is_named, [] if is_named else [host]))
 
+    def prefer(self, server: Address) -> None:
+        """Try this server first."""
+        self._servers.sort(key=lambda one: one.address != server)
+
     def avoid(self, server: Address) -> None:
         """Try this server last, and among its addresses try last the one that last answered.
 
@@ -197,7 +201,7 @@ class Dialler:
 
     def note_success(self, attempt: Attempt) -> None:
         """Let the next race begin with the address that has answered."""
-        self._servers.sort(key=lambda server: server.address != attempt.server)
+        self.prefer(attempt.server)
         for server in self._servers:
             server.problems.clear()
             if server.address == attempt.server:

@@ -1,0 +1,61 @@
+"""Which address a server chooses, and which of two servers with one name its peers talk to."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from quorum.core.messages import Identity
+from quorum.net.addresses import OwnAddress
+from quorum.net.peer import Peer, Process
+from quorum.net.wire import Announcement
+from quorumkit.dialler import Dialler
+from tests.quorum.net.helpers import open_links
+
+OLD, NEW, NAMED = ("10.0.0.1", 1), ("10.0.0.2", 1), ("ann.example", 1)
+LOCAL, EVERYWHERE = ("127.0.0.1", 1), ("::", 1)
+
+
+@pytest.mark.parametrize(
+    ("given", "listen", "stored", "confirmed", "expected"),
+    [
+        pytest.param(NEW, NEW, OLD, [], NEW, id="settings that agree need no probe"),
+        pytest.param(OLD, NEW, OLD, [], None, id="settings that differ do"),
+        pytest.param(None, NEW, OLD, [OLD, NEW], OLD, id="a stored address that works stays"),
+        pytest.param(None, EVERYWHERE, NAMED, [NEW], NAMED, id="a name stays while DNS is late"),
+        pytest.param(NEW, EVERYWHERE, NAMED, [NEW], NEW, id="an edit replaces a name"),
+        pytest.param(None, EVERYWHERE, LOCAL, [NEW, LOCAL], NEW, id="loopback comes last"),
+    ],
+)
+def test_a_server_chooses_its_best_address(given, listen, stored, confirmed, expected):
+    """It goes by its settings, and by the probes that have reached it."""
+    own = OwnAddress(given, listen)
+    for address in confirmed:
+        own.confirm(address)
+
+    assert expected == own.choose(stored)
+
+
+@pytest.mark.parametrize(("member_id", "index"), [("new", 9), ("old", 1), ("", 9)])
+def test_messages_go_to_the_successor_of_a_replaced_server(member_id, index):
+    """That also holds for a peer that has missed the replacement, and for a learner."""
+    peer = Peer("ann", Dialler((), seconds=1), NEW)
+    peer.follow(member_id, index)
+    peer.opened(object(), Process("new", Announcement(OLD, NEW, 9)))
+    peer.opened(object(), Process("old", Announcement(OLD, OLD, 1)))
+
+    assert "new" == peer.process.server_id
+
+
+async def test_a_founder_whose_address_is_not_known_has_not_answered(nursery):
+    """It may be the last server with the data, so the search waits for its address."""
+    ann, _ = await open_links(nursery, "ann", await_founders=True)
+    bob, mailbox = await open_links(nursery, "bob")
+    mailbox.identity = Identity("disk", "living")
+
+    async def learn_late():
+        await trio.sleep(0.1)
+        ann.learn("bob", bob.address)
+
+    nursery.start_soon(learn_late)
+    assert ("bob", "living") == await ann.find_cluster(["ann", "bob"])
