@@ -343,3 +343,18 @@ def test_a_large_database_is_copied_to_a_new_server_under_writes(tmp_path, monke
         sizes = [psutil.Process(each.pid).memory_info().rss for each in cluster.processes.values()]
         print(f"{written} writes, memory in MB: {[size >> 20 for size in sizes]}")
         assert max(sizes) < 400 << 20
+
+
+def test_a_machine_is_replaced_at_a_new_address(tmp_path):
+    """Nobody edits the members or runs a command, and afterwards the new server's vote counts."""
+    with Cluster(tmp_path) as cluster:
+        cluster.connect("ann").execute("CREATE TABLE orders (number)")
+        cluster.kill("cem")
+        shutil.rmtree(cluster.path("cem"))
+        cluster.ports["cem"] = cluster.ports["new"]
+        cluster.start("cem")
+        with blocking.connect(cluster.address("ann")) as client:
+            wait_until(lambda: ("cem", cluster.address("cem")) in client.status().members.addresses)
+        cluster.assert_equal()
+        cluster.kill("bob")
+        assert [] == cluster.connect("cem").execute("SELECT * FROM orders").fetchall()

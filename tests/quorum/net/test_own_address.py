@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 import trio
 
@@ -41,8 +43,8 @@ def test_messages_go_to_the_successor_of_a_replaced_server(member_id, index):
     """That also holds for a peer that has missed the replacement, and for a learner."""
     peer = Peer("ann", Dialler((), seconds=1), NEW)
     peer.follow(member_id, index)
-    peer.opened(object(), Process("new", Announcement(OLD, NEW, 9)))
-    peer.opened(object(), Process("old", Announcement(OLD, OLD, 1)))
+    peer.opened(Mock(), Process("new", Announcement(OLD, NEW, 9)))
+    peer.opened(Mock(), Process("old", Announcement(OLD, OLD, 1)))
 
     assert "new" == peer.process.server_id
 

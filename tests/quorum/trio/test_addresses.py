@@ -96,7 +96,7 @@ async def site(nursery, tmp_path):
     return Site(nursery, tmp_path)
 
 
-@pytest.mark.parametrize(("disk", "host"), [("n3", "127.0.0.1"), ("empty", "0.0.0.0")])  # noqa: S104
+@pytest.mark.parametrize(("disk", "host"), [("n3", "127.0.0.1"), ("empty", "0.0.0.0")])
 async def test_a_server_returns_at_a_new_address(site, disk, host):
     """Nobody edits `members`. The others restart meanwhile, so each time it needs a snapshot."""
     await site.found()
