@@ -62,7 +62,7 @@ def api_repetition_applied(patch):
     patch.setattr(Sessions, "_command", sabotaged)
 
 
-@broken(Procedure("do_nothing", "Mutual exclusion", skipped=24))
+@broken(Procedure("do_nothing", "Mutual exclusion", skipped=33))
 def api_block_outlives_its_lease(patch):
     """A holder goes on after its lease has ended."""
     patch.setattr(lock, "TRUSTED", 5.0)
@@ -98,7 +98,7 @@ def api_versions_used_twice(patch):
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=44))
+@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=73))
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""
 
