@@ -1,4 +1,4 @@
-"""An application that was written for quorumkit 0.3; `test_rolling_upgrade` runs it with both.
+"""An application that was written for quorumkit 0.4; `test_rolling_upgrade` runs it with both.
 
     python application.py class|registry NAME SERVERS
 

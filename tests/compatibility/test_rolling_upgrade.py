@@ -1,4 +1,4 @@
-"""A cluster of the real quorumkit 0.3.0 is upgraded server by server, under writes, and goes back.
+"""A cluster of the real quorumkit 0.4.0 is upgraded server by server, under writes, and goes back.
 
 Each server and client is a process of `application.py`. The old ones import the library as it was
 released, which is taken from the history of this repository.
@@ -30,7 +30,7 @@ pytestmark = [
 ]
 
 ROOT = Path(__file__).parents[2]
-OLD_VERSION, OLD_COMMIT = "0.3.0", "42435966"
+OLD_VERSION, OLD_COMMIT = "0.4.0", "f0d54602"
 NEW = Path(quorum.__file__).parents[1]
 SERVERS = ("ann", "bob", "cem")
 CLIENTS = ("old-client", "new-client")
