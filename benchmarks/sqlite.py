@@ -1,15 +1,14 @@
-"""Compares quorumkit-sqlite with dqlite, with release 0.3, and with a plain file.
+"""Compares quorumkit-sqlite with dqlite and with a plain file.
 
-    python -m benchmarks sqlite [--old PYTHON]
+    python -m benchmarks sqlite
 
 Three durable servers run on loopback. Writers on the leader's machine insert rows with random keys
 of 32 bytes and values of 1 KiB, one in each transaction. Only successful writes count. dqlite is
-measured if `dqlite-benchmark` is installed (Debian: go-dqlite). `--old` names a Python that has
-quorumkit 0.3, whose writers are tasks in the leader's process. The scan reads a table of 8 MB,
+measured if `dqlite-benchmark` is installed (Debian: go-dqlite). The scan reads a table of 8 MB,
 which is larger than SQLite's cache, from the server's file and without a read barrier.
 
-The three do not do the same work. A transaction of quorumkit-sqlite begins with a read barrier, and
-its SQL runs in another process than the server. Release 0.3 needs no barrier for a command.
+The systems do not do the same work. A transaction of quorumkit-sqlite begins with a read barrier,
+and its SQL runs in another process than the server.
 """
 
 from __future__ import annotations
@@ -17,7 +16,6 @@ from __future__ import annotations
 import multiprocessing
 import os
 import re
-import select
 import shutil
 import sqlite3
 import statistics
@@ -52,13 +50,12 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--callers", type=numbers, default=[1, 16])
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=2)
-    parser.add_argument("--old", metavar="PYTHON")
     options = parser.parse_args(argv)
     if options.quick:
         options.callers, options.runs, options.seconds = [2], 1, 1
     rates: dict[tuple[str, int], list[float]] = {}
     for _ in range(options.runs):
-        for what, callers, rate in measure(options.callers, options.seconds, options.old):
+        for what, callers, rate in measure(options.callers, options.seconds):
             rates.setdefault((what, callers), []).append(rate)
     rows = [
         {"what": what, "callers": callers, "rate": statistics.median(runs), "rates": spread(runs)}
@@ -68,7 +65,7 @@ def main(argv: list[str] | None = None) -> None:
     finish("sqlite", rows, COLUMNS, options, note=note)
 
 
-def measure(counts: list[int], seconds: int, old: str | None) -> Iterator[tuple[str, int, float]]:
+def measure(counts: list[int], seconds: int) -> Iterator[tuple[str, int, float]]:
     """Yield each measurement once: its name, its number of callers, and its rate."""
     processes = partial(ProcessPoolExecutor, mp_context=multiprocessing.get_context("fork"))
     with leader_of_cluster() as leader:
@@ -79,8 +76,6 @@ def measure(counts: list[int], seconds: int, old: str | None) -> Iterator[tuple[
         yield "scans, replicated", 1, scans(f"file:{leader}?stale=1")
         yield "scans, plain file", 1, scans(f"file:{leader.with_name('plain')}")
     for callers in counts:
-        if old:
-            yield "writes, release 0.3", callers, release_0_3(old, callers, seconds)
         if shutil.which(DQLITE):
             yield "writes, dqlite", callers, trio.run(dqlite, callers, seconds)
 
@@ -143,29 +138,6 @@ def scans(uri: str) -> float:
             db.execute("SELECT count(*) FROM large WHERE text LIKE '%ABC%'").fetchall()
             durations.append(time.perf_counter() - began)
     return 1 / statistics.median(durations)
-
-
-def release_0_3(python: str, callers: int, seconds: int) -> float:
-    """Return the rows per second of a fresh cluster of release 0.3."""
-    program, members = Path(__file__).with_name("peers") / "sqlite_0_3.py", new_members()
-    with tempfile.TemporaryDirectory() as top, ExitStack() as servers:
-        outputs = []
-        for name in NAMES:
-            line = [
-                python,
-                str(program),
-                name,
-                f"{top}/{name}",
-                members,
-                str(callers),
-                str(seconds),
-            ]
-            server = servers.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE))
-            servers.callback(server.kill)
-            assert server.stdout is not None
-            outputs.append(server.stdout)
-        ready, _, _ = select.select(outputs, [], [], START_SECONDS_MAX + seconds)
-        return float(ready[0].readline())
 
 
 async def dqlite(callers: int, seconds: int) -> float:

@@ -58,12 +58,6 @@ def test_both_protocols_send_only_the_reason(error):
         assert (each.reason, str(each)) == (error.reason, str(error))  # type: ignore[attr-defined]
 
 
-def test_the_outcome_of_an_old_server_is_not_repeated():
-    """Release 0.3 sends it as a part of the text."""
-    text = "no leader is known; nothing was written"
-    assert str(raised("no-leader", text)) == text
-
-
 def test_a_quoted_error_has_no_outcome():
     """The outcome of the last attempt is not that of the call."""
     last = errors.NotLeader("bob")

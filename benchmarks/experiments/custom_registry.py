@@ -1,6 +1,6 @@
 """The CPU time of a custom registry's server: for routers that watch, and for rows that expire.
 
-This file imports nothing from `benchmarks`, so the Python of release 0.3 can run it as a script.
+This file imports nothing from `benchmarks`, so another release can run it as a script.
 That release has no `keep`, and renews each row three times in a period, as its guide says.
 """
 

@@ -4,7 +4,7 @@
 
 Three servers of `quorum serve` hold a dict of this many entries. The leader gets one more write, so
 that it has something to save, and then SIGTERM. `--python` runs the servers with another
-installation, such as release 0.3, which saved nothing at a stop. Lower is better.
+installation, such as the previous release. Lower is better.
 """
 
 from __future__ import annotations

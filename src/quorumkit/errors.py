@@ -45,8 +45,7 @@ class InterruptedRequest(ErrorWithOutcome):
 
 def with_outcome(reason: str, outcome: str) -> str:
     """Join a reason and the sentence that says what became of the request."""
-    # A server of release 0.3 sends reasons that already contain the outcome.
-    if outcome.rstrip(".").lower() in reason.lower():
+    if not outcome:
         return reason
     return f"{reason.rstrip('.')}. {outcome}" if reason else outcome
 

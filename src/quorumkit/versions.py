@@ -42,8 +42,7 @@ def negotiate(
         older = we if ours.newest < theirs.newest else they
         raise error(
             f"{they} speaks {theirs} of the {protocol} protocol, {we} speaks {ours}: refused; "
-            f"upgrade {older}, one release of quorumkit at a time; from 0.2, move its data to a "
-            "new cluster instead"
+            f"upgrade {older}, one release of quorumkit at a time"
         )
     return version
 

@@ -206,8 +206,8 @@ async def test_one_request_renews_all_rows_of_a_client(autojump_clock, cluster, 
     assert 6 <= len(confirmations) <= 9
 
 
-def test_a_registry_without_kept_rows_has_the_commands_and_tables_of_release_0_3():
-    """So it can run beside servers of 0.3, and go back to them."""
+def test_a_registry_without_kept_rows_has_no_commands_and_tables_for_them():
+    """So its schemas are those that the previous release has recorded."""
     schema = FeatureSet([Feature("old", [Table("old", Worker, "name", ttl=1)])])
     assert not [name for name in (*schema.tables, *schema.commands) if "hold" in name]
 

@@ -98,8 +98,8 @@ async def test_a_query_may_be_a_dataclass(autojump_clock, cluster):
     assert await node.read(Count("eu", at_most=1)) == 1
 
 
-def test_a_query_travels_with_its_options_beside_its_fields_as_in_release_0_3():
-    """Old servers and clients find both in one map."""
+def test_a_query_travels_with_its_options_beside_its_fields():
+    """Servers of the previous release expect both in one map."""
     plain = unstructure_request(request_for(Applied(), after=7))
     assert (plain["site"], plain["after"], plain["datacenter"]) == ("shop", 7, "")
 

@@ -10,20 +10,11 @@ import pytest
 
 from tests.compatibility.write_samples import SAMPLES
 
-REFUSED = "0.2"
-"""The last release before the promise of compatibility began."""
 
-
-@pytest.fixture(params=sorted({path.name for path in SAMPLES.iterdir()} - {REFUSED}))
+@pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A copy of the samples of one release that is read."""
+    """A copy of the samples of one release."""
     return unpacked(request.param, tmp_path)
-
-
-@pytest.fixture
-def refused_release(tmp_path: Path) -> Path:
-    """A copy of the samples of the release that is refused."""
-    return unpacked(REFUSED, tmp_path)
 
 
 def unpacked(release: str, folder: Path) -> Path:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import zlib
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from quorum.storage.record_format import ChainEnd, pack_record
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.write_samples import open_shop, settings_of
 
+EARLIER = "has format 2, .* not damaged: use the earlier release"
 LATER = "has format 99, .* not damaged: use the later release"
 
 
@@ -28,30 +30,33 @@ def replace_bytes(path: Path, old: bytes, new: bytes) -> None:
     path.write_bytes(path.read_bytes().replace(old, new, 1))
 
 
-def add_later_segment(directory: Path) -> None:
-    record, _ = pack_record([bytes((1, 99)), b"another layout"], ChainEnd(), file_size=0)
+def add_segment(directory: Path, version: int) -> None:
+    record, _ = pack_record([bytes((1, version)), b"another layout"], ChainEnd(), file_size=0)
     (directory / "journal-0000000002").write_bytes(record + b"other records")
 
 
-def make_snapshot_later(directory: Path, *, checksum: bool = True) -> Path:
+def set_snapshot_format(directory: Path, version: int, *, checksum: bool = True) -> Path:
     (path,) = directory.glob("snapshot-*")
     data = bytearray(path.read_bytes())
-    data[4], end = 99, 24 + int.from_bytes(data[8:12], "little")
+    data[4], end = version, 24 + int.from_bytes(data[8:12], "little")
     if checksum:
         data[end : end + 4] = zlib.crc32(data[:end]).to_bytes(4, "little")
     path.write_bytes(data)
     return path
 
 
-@pytest.mark.parametrize("make_later", [add_later_segment, make_snapshot_later])
-async def test_a_server_and_its_tools_refuse_a_later_directory(release, capsys, make_later):
+@pytest.mark.parametrize("change", [add_segment, set_snapshot_format])
+@pytest.mark.parametrize(("version", "refusal"), [(2, EARLIER), (99, LATER)], ids=["2", "99"])
+async def test_a_server_and_its_tools_refuse_the_directory(
+    release, capsys, change, version, refusal
+):
     """In particular, `replace` does not set it aside as damaged."""
     directory = release / "quorum"
-    make_later(directory)
+    change(directory, version)
     (directory / "unfinished.new").touch()
     before = files_in(directory)
 
-    with pytest.raises(quorum.UnsupportedFormat, match=LATER):
+    with pytest.raises(quorum.UnsupportedFormat, match=refusal):
         async with open_shop(release, "quorum"):
             pass
     for tool, options in (
@@ -60,39 +65,40 @@ async def test_a_server_and_its_tools_refuse_a_later_directory(release, capsys, 
         ("recover", ["--members", "a", "--yes"]),
     ):
         assert 1 == main([tool, str(directory), *options])
-        assert "use the later release" in "".join(capsys.readouterr())
+        assert re.search(refusal, "".join(capsys.readouterr()))
     assert before == files_in(directory)
 
 
 async def test_a_damaged_version_is_not_taken_for_a_later_one(release):
     """The checksum tells them apart, so that the server can be replaced."""
-    make_snapshot_later(release / "quorum", checksum=False)
+    set_snapshot_format(release / "quorum", 99, checksum=False)
 
     assert 0 == main(["replace", str(release / "quorum")])
 
 
 async def test_a_later_backup_is_refused(release):
     """A backup has the format of a snapshot."""
-    path = make_snapshot_later(release / "quorum")
+    path = set_snapshot_format(release / "quorum", 99)
     with pytest.raises(quorum.UnsupportedFormat, match=LATER):
         await backup.restore(path, quorum.MemoryStorage(), quorum.Members(["a"]))
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new"),
+    ("name", "old", "new", "refusal"),
     [
-        ("bootstrap.json", b'"format": 3', b'"format": 99'),
-        ("keyring.json", b'"format": 3', b'"format": 99'),
-        ("registrations", b" 2\n", b" 99\n"),
+        ("bootstrap.json", b'"format": 3', b'"format": 99', LATER),
+        ("keyring.json", b'"format": 3', b'"format": 99', LATER),
+        ("registrations", b" 2\n", b" 99\n", LATER),
+        ("keyring.json", b'"format": 3,', b"", EARLIER),
     ],
 )
-async def test_an_agent_refuses_a_later_file(release, name, old, new):
+async def test_an_agent_refuses_the_file(release, name, old, new, refusal):
     """It does not advise deleting the file."""
     directory = release / "catalog-s1"
     replace_bytes(directory / name, old, new)
     before = files_in(directory)
 
-    with pytest.raises(catalog.StartError, match=LATER):
+    with pytest.raises(catalog.StartError, match=refusal):
         async with catalog.open_catalog(settings_of(release, "s1")):
             pass
     assert before == files_in(directory)

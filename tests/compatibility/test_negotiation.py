@@ -114,6 +114,22 @@ async def test_a_client_works_with_the_next_release_only(nursery, monkeypatch, u
             await client.read(App.get)
 
 
+@pytest.mark.long
+async def test_a_client_refuses_a_server_whose_greeting_is_too_old(nursery, monkeypatch):
+    """Such a server offers our version of the protocol, but names only the members."""
+    perform = service.Service._perform
+
+    async def earlier_perform(*arguments):
+        return (await perform(*arguments))[:3]
+
+    monkeypatch.setattr(service.Service, "_perform", earlier_perform)
+    servers = Servers(nursery)
+    await servers.start("a")
+    with pytest.raises(quorum.Unavailable, match=r"upgrade it to 0\.4 first"):
+        async with quorum.connect([servers.at["a"]], timeout=2) as client:
+            await client.read(App.get)
+
+
 # --- catalog ------------------------------------------------------------------------------------
 
 

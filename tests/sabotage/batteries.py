@@ -87,12 +87,6 @@ def cancelled_waiter_keeps_its_place(patch):
     patch.setattr(lock._LockReference, "stop_waiting", sabotaged)
 
 
-@broken(Named(FAIRNESS + "test_a_class_from_0_3_gets_the_queue_with_its_next_release"))
-def queue_bars_the_way_back_to_0_3(patch):
-    """Activates the queue as soon as all servers have it, although 0.3 cannot read its schema."""
-    patch.setattr(lock.Lock, "_ADDED_AFTER_0_3", ())
-
-
 JOBS = "tests/quorum/batteries/test_jobs.py::"
 MONTH = Named(
     "tests/simulation/test_quorum_jobs.py::"

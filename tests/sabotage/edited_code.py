@@ -19,7 +19,7 @@ async def _nothing(*_):
 
 
 @broken(Procedure("edit_commands", REWRITTEN))
-def log_applied_again_as_in_0_3(patch):
+def log_applied_again_without_a_check(patch):
     """A server neither saves its state when it stops, nor checks its replay."""
     patch.setattr(server, "command_code_of", lambda _: None)
 

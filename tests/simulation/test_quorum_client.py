@@ -63,18 +63,6 @@ def test_a_busy_client_moves_to_the_leader_if_it_can_and_no_call_waits_for_that(
     assert len(world.dial_times) == 2
 
 
-def test_a_client_stays_with_a_server_of_release_0_3_until_that_fails():
-    """Such a server names no leader, which must not be taken for having none."""
-    world = World(0)
-    world.greeting_values = 3
-    for _ in range(20):
-        world.seconds_for()
-        world.run_for(0.5)
-    assert len(world.dial_times) == 1
-    world.frozen.add(world.server)
-    assert world.seconds_for() < 3
-
-
 @pytest.mark.parametrize("fault", ["frozen", "leaderless"])
 def test_a_write_goes_on_at_another_server_within_three_seconds(fault):
     """Its server keeps the connection open, and never answers."""

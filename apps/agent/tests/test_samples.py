@@ -1,6 +1,6 @@
 """The snapshot files of released versions are still restored.
 
-`python -m apps.agent.tests.test_samples 0.3` writes the sample of a release that is not published.
+`python -m apps.agent.tests.test_samples 0.5` writes the sample of a release that is not published.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from catalog import AgentConfig, ProtocolError, Refused, Service
+from catalog import AgentConfig, ProtocolError, Service
 from catalog.cluster.backup_file import save
 from catalog_agent import snapshots
 from catalog_agent.registry import open_agent
@@ -20,8 +20,7 @@ from tests.compatibility.test_formats import LATER
 
 SAMPLES = Path(__file__).with_name("samples")
 DEV = AgentConfig.dev(name="s1", bind="127.0.0.1:0")
-REFUSED = SAMPLES / "0.2.snapshot"
-RESTORED = sorted({*SAMPLES.glob("*.snapshot")} - {REFUSED})
+RESTORED = sorted(SAMPLES.glob("*.snapshot"))
 
 
 @pytest.mark.parametrize("path", RESTORED, ids=lambda path: path.stem)
@@ -31,15 +30,6 @@ async def test_a_saved_registry_is_restored(path):
         await agent.wait_leader()
         await snapshots.restore(agent, path.read_bytes())
         assert ["after", "before", "lock"] == [*await agent.keys("")]
-
-
-async def test_a_registry_that_release_0_2_saved_is_refused():
-    """The cluster keeps its data."""
-    async with open_agent(DEV) as agent:
-        await agent.put("kept", b"")
-        with pytest.raises(Refused, match="use the earlier release"):
-            await snapshots.restore(agent, REFUSED.read_bytes())
-        assert ["kept"] == [*await agent.keys("")]
 
 
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])

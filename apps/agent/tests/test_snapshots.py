@@ -22,6 +22,7 @@ HEAD = {
     "index": 7,
     "sha256": sha256(IMAGE).hexdigest(),
     "size": len(IMAGE),
+    "time": "2026-12-28T12:00:00+00:00",
     "version": "1",
 }
 
@@ -33,7 +34,7 @@ def pack(**changes):
 
 def test_a_file_has_a_header_and_an_image():
     """The header is for people, and the image for the servers."""
-    assert Saved("c", 7, "1", IMAGE) == unpack(pack())
+    assert Saved("c", 7, "1", IMAGE, "2026-12-28T12:00:00+00:00") == unpack(pack())
 
 
 def test_a_compressed_file_is_read_as_well():

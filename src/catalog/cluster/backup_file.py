@@ -45,8 +45,8 @@ class Saved:
     version: str
     """Version of the software that saved it."""
     image: bytes
-    time: str = ""
-    """The time at which it was saved (ISO 8601); empty for files of version 0.1.0."""
+    time: str
+    """The time at which it was saved (ISO 8601)."""
 
 
 async def save(ask: Ask) -> AsyncIterator[bytes]:
@@ -119,7 +119,7 @@ def unpack(data: bytes) -> Saved:
             int(head["index"]),
             str(head["version"]),
             image,
-            str(head.get("time", "")),
+            str(head["time"]),
         )
         size, digest = int(head["size"]), str(head["sha256"])
     except (KeyError, TypeError, ValueError) as error:

@@ -23,7 +23,7 @@ FORMAT: Final = 3
 lost at the next write."""
 
 UNNAMED_FORMAT: Final = 2
-"""The version of a JSON file without that key, as release 0.2 wrote it."""
+"""The version of a JSON file without that key. Such a file is refused as old, not as damaged."""
 
 
 @frozen

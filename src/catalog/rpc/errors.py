@@ -38,7 +38,7 @@ class NotLeading(NoLeader):
 class Behind(NotLeading):
     """The server may miss changes, so it lets no request wait for one: ask another server.
 
-    It travels as `NotLeading`, which makes the agents and clients of release 0.3 move on, too.
+    It travels as `NotLeading`.
     """
 
 

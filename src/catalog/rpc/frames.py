@@ -125,8 +125,7 @@ class Failure:
 Frame: TypeAlias = Hello | RequestFrame | Cancel | Ping | Result | Partial | Failure
 
 STILL_RECEIVING: Final = Partial(0, b"")
-"""Tells a caller that its large request makes progress. No call has the number 0, so callers of
-release 0.3 ignore it."""
+"""Tells a caller that its large request makes progress. No call has the number 0."""
 
 
 def encode(frame: Frame) -> bytes:

@@ -142,10 +142,7 @@ class ReleaseRow(HolderCommand):
 
 
 HOLDER_COMMANDS: Final = (HoldRow, CheckHolder, ReleaseRow)
-"""Only a registry that uses `Table.on_keep` has these commands.
-
-So the recorded schemas of all other registries stay as they were in quorumkit 0.3.
-"""
+"""Only a registry that uses `Table.on_keep` has these commands."""
 
 
 def _is_active(db: Store, table: BaseTable[Any, Any]) -> bool:

@@ -179,9 +179,8 @@ class UserQueryRequest(QueryRequest[T_co]):
 def request_class(kind: Any) -> type[QueryRequest[Any]]:
     """Return the class of the requests for a class of queries.
 
-    The class has the name and the fields of the query, plus the options. That is the format in
-    which quorumkit 0.3 sends queries. A field whose name is taken by an option, such as
-    `datacenter`, is sent as `field_datacenter`.
+    The class has the name and the fields of the query, plus the options. A field whose name is
+    taken by an option, such as `datacenter`, is sent as `field_datacenter`.
     """
     if issubclass(kind, QueryRequest):
         return kind  # type: ignore[no-any-return]

@@ -7,16 +7,15 @@ together as `Writes`. Each still has its own place in the session, its own decis
 control, its own log entry and its own result.
 
 A group gets one attempt, and only if it can be sent at once. If the group is refused, each write
-continues alone as an ordinary `Write`. So elections, invalid commands and leaders of quorumkit 0.3,
-which do not know `Writes`, need no further rules here. Because a group never waits for a leader or
-a connection, it also cannot send a write long after its caller has given up.
+continues alone as an ordinary `Write`. So elections and invalid commands need no further rules
+here. Because a group never waits for a leader or a connection, it also cannot send a write long
+after its caller has given up.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from math import inf
 from typing import Any, ClassVar, Final
 
 import trio
@@ -45,8 +44,6 @@ GROUP_WRITES_MAX: Final = 128
 """The number of commands in one `Writes`."""
 GROUPED_BYTES_MAX: Final = 4096
 """A larger command travels alone. So a full group is smaller than the largest single command."""
-ALONE_SECONDS: Final = 10.0
-"""After a leader has not understood a group, all writes travel alone for this time."""
 
 
 @request(Answerer.LEADER, repeatable=False, any_datacenter=False, from_servers=True)
@@ -191,7 +188,6 @@ class WriteGroups:
         self._route = route
         self._at_once = at_once
         self._senders: dict[tuple[str, str, str], _Sender] = {}
-        self._alone_until = -inf
 
     async def send(self, write: Write, envelope: bytes) -> Any:
         """Return the answer to a write with this envelope, or raise its error."""
@@ -223,7 +219,6 @@ class WriteGroups:
             and not (write.command is None or write.command.reads_only)
             # Access control may permit a part of a batch, which only `Write` can carry out.
             and not isinstance(write.command, Batch)
-            and trio.current_time() >= self._alone_until
         )
 
     async def _in_group(self, sender: _Sender, write: Write, envelope: bytes) -> Any:
@@ -273,10 +268,7 @@ class WriteGroups:
         """
         try:
             result = await self._at_once(writes)
-        except (Unavailable, PermissionDenied):
-            return [None] * len(writes.entries)
-        except (ProtocolError, Refused):
-            self._alone_until = trio.current_time() + ALONE_SECONDS
+        except (Unavailable, PermissionDenied, ProtocolError, Refused):
             return [None] * len(writes.entries)
         except Exception as error:  # noqa: BLE001 - each write is repeated, and gets its own error
             return [Indeterminate(reason_of(error)) for _ in writes.entries]

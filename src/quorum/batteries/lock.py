@@ -33,7 +33,7 @@ from contextlib import (
 from itertools import takewhile
 from logging import WARNING
 from math import inf
-from typing import Any, ClassVar, Final, Self, TypeAlias, overload
+from typing import Any, Final, Self, TypeAlias, overload
 
 import trio
 from attrs import define, field
@@ -128,9 +128,6 @@ class Token(int, Leased):
 class Lock:
     """A replicated lock with at most one holder at a time."""
 
-    _ADDED_AFTER_0_3: ClassVar = ("waiters", "acquire_in_turn", "stop_waiting")
-    """See `Replicated.is_active`."""
-
     token: int = 0
     """The holder's fencing token; 0 if the lock is free."""
     holder: str = ""
@@ -220,9 +217,6 @@ class Lock:
 @define
 class Locks:
     """Named locks, which are created on demand and deleted when they are free again."""
-
-    _ADDED_AFTER_0_3: ClassVar = ("acquire_in_turn", "stop_waiting")
-    """See `Replicated.is_active`."""
 
     held: dict[str, Lock] = field(factory=dict)
     recovered_at: float | None = None
@@ -395,8 +389,8 @@ class _LockReference:
     async def _try(self, lock: Any) -> tuple[int, float, int]:
         """Make one attempt; see `Lock.acquire_in_turn` for the result.
 
-        Quorumkit 0.3 has no queue. A cluster that can still go back to it refuses
-        `acquire_in_turn`, and its waiters race. So `acquire` is tried first.
+        A cluster whose recorded schemas lack the queue refuses `acquire_in_turn`, and its waiters
+        race. So `acquire` is tried first. A leader of quorumkit 0.4 keeps such older schemas.
         """
         kind, names, terms = self._kind, self._names, (self._holder, self.lease)
         if self._ticket:

@@ -132,8 +132,6 @@ def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
     role = "learner" if name in members.learners else "voter"
     if not isinstance(answer, Greeting):
         return name, address, role, "-", f"no answer: {answer or 'its address is not known'}"
-    if answer.server is None:
-        return name, address, role, "-", "not known: it runs quorumkit 0.3"
     if answer.server != name:
         return name, address, role, "-", f"no answer: {answer.server} has this address"
     if members.cluster_id and answer.members.cluster_id not in ("", members.cluster_id):

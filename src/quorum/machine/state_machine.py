@@ -186,7 +186,7 @@ class OnDisk(Protocol):
     """A second base class for a `StateMachine` that keeps its state in files of its own.
 
     Inherit from it, so that Python reports a missing method. A machine that has the four methods
-    without inheriting counts too, because the documents of quorumkit 0.3 showed that form.
+    without inheriting counts too, as with any protocol.
 
     A restart applies only the entries that the machine lacks, and the log is compacted without a
     snapshot. The machine runs in a thread. It must store `entries.last` atomically with the changes

@@ -68,10 +68,7 @@ class CommandMethod:
     def __init__(self, method: Callable[..., Any], name: str, version: int = 1) -> None:
         self.method, self.name = method, name
         self.version = version
-        """The highest version that the decorator names.
-
-        Only classes written for quorumkit 0.3 do.
-        """
+        """The highest version that the decorator names."""
         self.may_call_with_moment = False
         """True if it may call another command that takes a `Moment`."""
         self._held: Mapping[Any, Any] = {}
@@ -371,8 +368,8 @@ def command(
         method: the method, if the decorator is used without arguments.
         name: the command's name in the log. Give the old name to rename a method that servers or
             clients of the old release still call.
-        since, added, changed: only for classes that were written for quorumkit 0.3. The highest of
-            these numbers counts as the version of the class, like that of a `@migration`.
+        since, added, changed: the highest of these numbers counts as the version of the class, like
+            that of a `@migration`. New commands and arguments do not need them.
 
     Raises:
         TypeError: it is async or a generator, or its arguments cannot be passed by name.

@@ -69,7 +69,6 @@ from quorum.objects.migrations import migrations_of, source_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
 from quorum.objects.running import IN_QUERY, NOW, Moment, Running, context_of
-from quorum.objects.schema import Schema, added_after_0_3
 from quorum.objects.translation import Untranslatable
 from quorum.objects.tuples import dumps_with_tuples
 
@@ -253,26 +252,9 @@ class Replicated(StateMachine, Generic[S]):
 
     @property
     def is_active(self) -> bool:
-        """True if the cluster uses the version and the schemas of this release.
-
-        What quorumkit has added to its own classes since 0.3 is no reason to record new schemas,
-        because 0.3 could not start with them. So a cluster that has only upgraded quorumkit can go
-        back, and the additions become active with the next change of the user's class.
-        """
+        """True if the cluster uses the version and the schemas of this release."""
         schema = self.schema
-        if schema is None or self.active != self.version:
-            return False
-        return schema.is_current or self._parse_as_in_0_3(schema.data).is_current
-
-    @cached_property
-    def _parse_as_in_0_3(self) -> Callable[[bytes], ActiveSchema]:
-        """Like `_parse_schemas`, for the schemas that the user's class has with quorumkit 0.3."""
-        annotation = _generic_class(self._initial)
-        schemas = {**self.schemas, STATE: Schema.of_type(annotation, as_in_0_3=True)}
-        for name, (path, command, _) in self._commands.items():
-            if command.name in added_after_0_3(type(part_of(self._initial, path))):
-                del schemas[name], schemas[result_key(name)]
-        return lru_cache(1)(partial(ActiveSchema, own=schemas))
+        return schema is not None and self.active == self.version and schema.is_current
 
     @property
     def is_new(self) -> bool:

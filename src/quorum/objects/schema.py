@@ -81,7 +81,7 @@ class Node(NamedTuple):
     names: Sequence[str] = ()
     """The names of an enum's members or a `NamedTuple`'s items, to notice a changed order."""
     former: Mapping[str, str | None] = {}
-    """The `former_fields` of a record. They are encoded in place of `names`, which 0.3 ignores."""
+    """The `former_fields` of a record. They are encoded in place of `names`."""
 
 
 @attrs.frozen(eq=False)
@@ -92,11 +92,9 @@ class Schema:
     nodes: Sequence[Node]
 
     @classmethod
-    def of_type(
-        cls, kind: Any, converter: Converter = CONVERTER, *, as_in_0_3: bool = False
-    ) -> Schema:
-        """Describe the values of an annotation; with `as_in_0_3`, without `added_after_0_3`."""
-        builder = _Builder(converter, as_in_0_3=as_in_0_3)
+    def of_type(cls, kind: Any, converter: Converter = CONVERTER) -> Schema:
+        """Describe the values of an annotation."""
+        builder = _Builder(converter)
         return cls(builder.type(kind), builder.nodes)
 
     @classmethod
@@ -143,11 +141,6 @@ class Schema:
         return self.root, rows
 
 
-def added_after_0_3(kind: type) -> Collection[str]:
-    """Return the fields and commands that a class of ours, such as `Lock`, has gained since 0.3."""
-    return getattr(kind, "_ADDED_AFTER_0_3", ())
-
-
 def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any) -> Node:
     fields = {name: Field(tuple(each), default) for name, (each, default) in fields.items()}
     node = Node(kind, tuple(map(tuple, parts)), fields, values)
@@ -157,8 +150,8 @@ def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any
 class _Builder:
     """Collects the nodes of a schema."""
 
-    def __init__(self, converter: Converter, *, as_in_0_3: bool = False) -> None:
-        self._converter, self._as_in_0_3 = converter, as_in_0_3
+    def __init__(self, converter: Converter) -> None:
+        self._converter = converter
         self.nodes: list[Node] = []
         self._records: dict[Any, Type] = {}
 
@@ -220,8 +213,6 @@ class _Builder:
         hints = field_hints(origin)
         fields = {tag: self.field(None, None)} if tag else {}
         for name, default in field_defaults(origin).items():
-            if self._as_in_0_3 and name in added_after_0_3(origin):
-                continue
             field = self.field(filled(hints.get(name, Any), held), default)
             fields[name] = field._replace(from_factory=has_factory(origin, name))
         self.nodes[position] = Node("record", fields=fields, former=former_fields_of(origin))

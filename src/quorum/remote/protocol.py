@@ -10,7 +10,7 @@ reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a r
 number, or None if the call was left out and must be repeated alone.
 
 A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
-replies. A client of release 0.3 does the same for a read or an upgrade, which go on.
+replies.
 
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
 With it, both ends offer their versions (`quorumkit.versions`). Later releases may add values:
@@ -19,8 +19,8 @@ With it, both ends offer their versions (`quorumkit.versions`). Later releases m
     result   [oldest, newest, members, the server's name, its leader, whether it has room,
               its release, why it is not ready, ...]
 
-A server of release 0.3 sends only the first three values. The leader is None if the server is
-behind. A client moves to the leader only if that has room, which means half of `CLIENTS_MAX`.
+The leader is None if the server is behind. A client moves to the leader only if that has room,
+which means half of `CLIENTS_MAX`.
 """
 
 from __future__ import annotations
@@ -88,9 +88,7 @@ def unpack(body: bytes) -> list[Any]:
     # On the path of each call, types are compared by hand. A `match` takes ten times as long.
     if type(fields) is list and fields and type(fields[0]) is int and 0 <= fields[0] < 1 << 64:
         return fields
-    raise errors.ProtocolError(
-        "a message has no valid number; if its sender runs quorumkit 0.2, upgrade that"
-    )
+    raise errors.ProtocolError("a message has no valid number")
 
 
 def pack_error(number: int, error: Exception) -> bytes:

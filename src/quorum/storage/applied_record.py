@@ -5,8 +5,7 @@
 
 The progress is overwritten before each answer, but never synced. So it survives a crash of the
 process, but may be outdated after a power cut. The code is written and synced once for each start.
-If the record is missing or damaged, the server simply cannot check its replay, as with a directory
-of quorumkit 0.3. That version ignores the file.
+If the record is missing or damaged, the server simply cannot check its replay.
 """
 
 from __future__ import annotations

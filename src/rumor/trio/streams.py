@@ -109,8 +109,7 @@ async def _receive_reply(stream: trio.abc.Stream, bytes_max: int) -> bytes:
     first = await stream.receive_some(1)
     if not first:
         raise ProtocolError(
-            "it closed the connection: the member there has another name, cluster or key, or runs "
-            "quorumkit 0.1"
+            "it closed the connection: the member there has another name, cluster or key"
         )
     return await _receive_frame(stream, bytes_max, bytes(first))
 

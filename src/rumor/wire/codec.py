@@ -173,7 +173,7 @@ class Wire:
 
     def _open_frame(self, body: bytes) -> Any:
         if len(body) < len(OFFER) or body[0] != 0:
-            raise ProtocolError("the frame offers no versions: it may be of quorumkit 0.1")
+            raise ProtocolError("the frame offers no versions")
         _, oldest, newest, additions = body[: len(OFFER)]
         negotiate(
             VERSIONS,

@@ -69,7 +69,7 @@ def test_a_snapshot_does_not_see_later_entries(full: Registry) -> None:
         (lambda data: b"catalog/9\n" + data[10:], "use the later release"),
         (lambda data: b"something\n" + data[10:], "another program"),
     ],
-    ids=["empty", "torn", "too long", "release 0.2", "later release", "foreign"],
+    ids=["empty", "torn", "too long", "earlier release", "later release", "foreign"],
 )
 def test_an_invalid_snapshot_is_refused(full: Registry, damage, text: str) -> None:
     """A snapshot of another format, or a damaged one, is not half read."""

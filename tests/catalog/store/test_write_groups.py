@@ -28,11 +28,9 @@ from catalog import (
 from catalog.extend import READ, WRITE, Need
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.rpc.codec import Encoded
-from catalog.rpc.serving import Decoder
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import OPEN_SESSION, Write
 from catalog.store.write_groups import (
-    ALONE_SECONDS,
     GROUP_SECONDS_MAX,
     GROUP_WRITES_MAX,
     WriteGroups,
@@ -182,23 +180,6 @@ async def test_access_control_decides_about_each_write_of_a_group(
     assert [part.ok for part in batch.parts] == [True, False]
     assert (transaction.ok, [part.ok for part in transaction.parts]) == (False, [True, False])
     assert audit.read_text().count('"decision": "denied"') == 4
-
-
-@pytest.mark.long
-async def test_a_leader_of_release_0_3_gets_single_writes(autojump_clock, groups, monkeypatch):
-    """That leader does not know `Writes`. The follower tries again later, after an upgrade."""
-    decode, writes = Decoder._decode, [Write(Count(name)) for name in NAMES]
-    monkeypatch.setattr(
-        Decoder, "_decode", lambda self, kind, body: decode(self, kind.replace("Writes", "?"), body)
-    )
-    async with server("follower") as (_, node):
-        for expected in (1, 2):
-            assert {one.value.count for one in await together(node, writes)} == {expected}
-        assert groups == [8]
-
-        await trio.sleep(ALONE_SECONDS)
-        await together(node, writes)
-        assert groups == [8, 8]
 
 
 async def test_the_writes_of_a_group_whose_answer_is_lost_are_applied_once(

@@ -9,11 +9,8 @@ import trio
 from attrs import frozen
 
 from catalog import Client, Command, Consistency, Feature, Indeterminate, Table, Unavailable
-from catalog.errors import NoLeader
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
-from catalog.rpc.errors import Behind, fault_of
-from catalog.rpc.forward import Forwarder
 from catalog.standard import STANDARD
 from catalog.store.replica import StoreReplica
 from catalog.testing import open_cluster
@@ -100,30 +97,6 @@ async def test_a_subscription_goes_on_at_another_server(reader, monkeypatch, aut
             await anext(copy)
         await trio.sleep(20)
         assert (copy.view, copy.connected) == ((Worker("ann"),), True)
-
-
-async def test_a_subscriber_of_0_3_goes_on_at_another_server(monkeypatch, autojump_clock):
-    """Quorumkit 0.3 knows the code of the refusal. It raises it, and asks elsewhere next time."""
-    assert "not-leading" == fault_of(Behind("why"))[0]
-
-    async def ask_as_0_3(self, request, _leader, began):
-        address = self._in_order(self._current)[0]
-        try:
-            answer = await self._fetch(address, request, began)
-        except NoLeader:
-            self._leaderless, self._current = address, None
-            raise
-        self._current = address
-        return answer
-
-    async with open_scene(monkeypatch) as scene:
-        monkeypatch.setattr(Forwarder, "_ask_each", ask_as_0_3)
-        async with scene.nodes["c1"].subscribe(WORKERS) as copy:
-            await anext(copy)
-            other = await scene.cut_off_the_server_in_use()
-            with trio.fail_after(FEW_SECONDS):
-                await other.do(Hire("ann"))
-                await anext(copy)
 
 
 async def test_a_subscription_leaves_a_frozen_server(monkeypatch, autojump_clock):

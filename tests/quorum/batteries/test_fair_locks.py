@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import define, field, make_class
+from attrs import define
 
 from quorum import (
     NOW,
@@ -21,7 +21,7 @@ from quorum import (
     command,
     open_replica,
 )
-from quorum.batteries import LeaseLost, Lock, Locks, hold, lead, leading
+from quorum.batteries import LeaseLost, Lock, Locks, hold, leading
 from quorum.testing import open_cluster
 
 both_kinds = pytest.mark.parametrize(("kind", "name"), [(Lock, None), (Locks, "pump")])
@@ -95,7 +95,7 @@ async def test_waiters_that_die_delay_the_others_for_one_lease(autojump_clock):
 
 
 def test_a_caller_without_a_ticket_does_not_pass_the_queue():
-    """Such is a client of quorumkit 0.3. The lock does not look free to it, so it does not spin."""
+    """The lock does not look free to it, so it does not spin."""
     lock = Lock()
     token, _ = lock.acquire("ann", 10.0, Moment(1, 0.0))
     assert (0, 9.0, 2) == lock.acquire_in_turn(0, "bob", 10.0, Moment(2, 1.0))
@@ -118,7 +118,7 @@ def test_dead_waiters_do_not_accumulate_behind_a_lasting_holder():
 
 @define
 class LockWithoutQueue:
-    """The fields and commands that `Lock` has in quorumkit 0.3."""
+    """The fields and commands of `Lock` in the older schemas that a leader of 0.4 keeps."""
 
     token: int = 0
     holder: str = ""
@@ -151,44 +151,6 @@ async def test_locks_work_while_a_server_has_no_queue(autojump_clock):
         nursery.start_soon(work, "n3")
 
     assert turns in (["n2", "n2", "n3", "n3"], ["n3", "n3", "n2", "n2"])
-
-
-async def test_a_class_from_0_3_gets_the_queue_with_its_next_release(autojump_clock):
-    """Until then the cluster records nothing new, although a caller waits, so it can go back."""
-
-    async def roll_out(kind, **others):
-        fields = {"lock": field(factory=kind, type=kind), **others}
-        cluster.make_machine = make_class("App", fields, slots=True)
-        for name in cluster.members.voters:
-            await cluster.stop(name)
-            await cluster.start(name)
-        await trio.sleep(3)
-
-    async def do_nothing(_token):
-        pass
-
-    async def is_a_waiter_queued():
-        lock = cluster.replicas["n1"].part(lambda it: it.lock)
-        token, _ = await lock.do(Lock.acquire, "ann", 15.0)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(lead, lock, do_nothing)
-            await trio.sleep(0.5)
-            waiters = await lock.read(lambda it: it.waiters)
-            await lock.do(Lock.release, token)
-            nursery.cancel_scope.deadline = trio.current_time() + 1
-        assert not nursery.cancel_scope.cancelled_caught, "the waiter is not delayed"
-        return bool(waiters)
-
-    of_0_3 = make_class("App", {"lock": field(factory=LockWithoutQueue, type=LockWithoutQueue)})
-    async with open_cluster(of_0_3) as cluster:
-        await trio.sleep(3)
-        recorded = cluster.replicas["n1"]._session.machine.schema.data
-        await roll_out(Lock)
-        assert not await is_a_waiter_queued()
-        assert recorded == cluster.replicas["n1"]._session.machine.schema.data
-
-        await roll_out(Lock, visits=field(default=0, type=int))
-        assert await is_a_waiter_queued()
 
 
 def test_a_lost_lock_is_released_when_its_asyncio_block_has_ended():

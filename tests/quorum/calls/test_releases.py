@@ -199,7 +199,7 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
 async def test_a_server_that_has_applied_nothing_waits_for_the_active_schema(
     cluster, autojump_clock
 ):
-    """Without the record of its applied entries, as after quorumkit 0.3, it starts out empty."""
+    """Without the record of its applied entries, it starts out empty."""
     simulate_crash(cluster.replicas["ann"].server)
     await cluster.stop("ann")
     await cluster.storages["ann"].save_applied(b"")

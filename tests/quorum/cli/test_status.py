@@ -33,7 +33,7 @@ ADDRESS = "127.0.0.1:7000"
 def test_founding_does_not_depend_on_the_source_of_the_settings(
     monkeypatch, source, settings, founders
 ):
-    """With `--name` and `--listen`, release 0.3 founded a cluster instead of waiting."""
+    """With `--name` and `--listen`, a server waits instead of founding a cluster."""
     given = {"directory": "data"}
     if source == "arguments":
         given |= settings

@@ -201,7 +201,7 @@ async def test_a_client_moves_to_the_leader(servers):
 
 @pytest.mark.long
 async def test_a_server_without_a_leader_sends_its_watches_away(servers, nursery, monkeypatch):
-    """The server does this itself, so it also helps a client of release 0.3."""
+    """The server does this itself, without help from the client."""
     monkeypatch.setattr(protocol, "POLL_SECONDS", 600)
     monkeypatch.setattr(service, "BEHIND_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(ClientConnection, "suspicion", "")

@@ -143,7 +143,7 @@ async def test_after_a_clean_stop_an_edit_only_affects_new_calls(autojump_clock,
 
 
 async def test_a_rollout_of_an_input_check_keeps_the_data(autojump_clock):
-    """In release 0.3 the first two servers dropped two names, and then outvoted the third."""
+    """Otherwise the first two servers would drop two names, and then outvote the third."""
     async with written("abc") as servers:
         await trio.sleep(0.1)
         for name in "abc":

@@ -144,8 +144,6 @@ class World(ClientDriver):
         """Servers that say so in their greeting, and leave all requests waiting."""
         self.refusing: dict[str, Exception] = {}
         self.crowded: set[str] = set()
-        self.greeting_values = 8
-        """A server of release 0.3 sends only three."""
         self.resumes_at = 0.0
         """The client's event loop is blocked until this time."""
         self.seconds_blocked = 0.0
@@ -237,7 +235,7 @@ class World(ClientDriver):
         members = Members(NAMES, addresses=addresses, cluster_id=self.cluster.id).to_bytes()
         leader = None if host in self.leaderless else self.cluster.leader
         fields = *protocol.VERSIONS, members, host, leader, host not in self.crowded, "", ""
-        return protocol.pack(number, None, fields[: self.greeting_values])
+        return protocol.pack(number, None, fields)
 
     def _wake(self, call: RemoteCall[Any]) -> None:
         require(call not in self.ended_at, "One outcome", f"{call.data!r} has ended twice")

@@ -344,10 +344,7 @@ class ServiceTable(Content[Instance]):
 
     def restore_head(self, head: ServicesHead) -> None:
         """See `Content.restore_head`."""
-        # Earlier releases had one index for each spelling of a name; the highest one counts.
-        rising = sorted(head.service_indexes, key=lambda pair: pair[1])
-        by_name = {name.lower(): index for name, index in rising}
-        self._service_indexes = Indexes(head.service_extinction, by_name)
+        self._service_indexes = Indexes(head.service_extinction, dict(head.service_indexes))
         self._node_indexes = Indexes(head.node_extinction)
         self._summary_indexes.update(head.summary_indexes)
 

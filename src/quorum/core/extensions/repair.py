@@ -4,8 +4,6 @@ That happens when commands were edited after a crash (`quorum.trio.replay_check`
 still votes and stores entries, but it applies nothing and does not campaign. Its replies say that
 its machine understands `NO_VERSION`. The leader then takes a snapshot and sends it. Unlike a
 follower in Figure 13, this one restores the snapshot although its log has the same entries.
-
-A leader of release 0.3 takes `NO_VERSION` for "not known yet", and sends nothing.
 """
 
 from __future__ import annotations

@@ -47,21 +47,21 @@ _HELLO: Final = protocol.pack(0, "hello", *protocol.VERSIONS)
 
 @frozen
 class Greeting:
-    """A server's reply to `hello`. A server of release 0.3 names only the members."""
+    """A server's reply to `hello`."""
 
     members: Members
-    server: NodeId | None = None
-    leader: NodeId | None = None
-    has_room: bool = False
+    server: NodeId
+    leader: NodeId | None
+    has_room: bool
     """True if the server invites further clients to move to it."""
-    release: str = ""
-    why_not_ready: str = ""
+    release: str
+    why_not_ready: str
     """For `quorum status`: the server's release in words, and `Readiness.why`."""
 
     @property
     def is_behind(self) -> bool:
         """True if the server says that it has no leader, has left, or has a stalled disk."""
-        return self.server is not None and self.leader is None
+        return self.leader is None
 
 
 class ClientConnection:
@@ -176,10 +176,7 @@ class ClientConnection:
             self.greeting = greeting
 
 
-_REFUSED: Final = (
-    "it refused this client: check the TLS settings, and see the server's log. A server of "
-    "quorumkit 0.2 refuses all later clients"
-)
+_REFUSED: Final = "it refused this client: check the TLS settings, and see the server's log"
 
 
 def _read_greeting(result: object) -> Greeting:
@@ -192,7 +189,7 @@ def _read_greeting(result: object) -> Greeting:
         case [str(server), str() | None as leader, bool(room), str(release), str(why), *_]:
             return Greeting(Members.from_bytes(members), server, leader, room, release, why)
         case _:
-            return Greeting(Members.from_bytes(members))
+            raise ProtocolError("its release of quorumkit is too old: upgrade it to 0.4 first")
 
 
 class _Encryption:

@@ -129,7 +129,7 @@ def inspect(file: Path, /, *, via: Anywhere = ANYWHERE) -> None:
         "cluster": saved.cluster,
         "index": saved.index,
         "version": saved.version,
-        "saved": saved.time or "unknown",
+        "saved": saved.time,
         **counts,
     }
     via.show(facts, Table(("what", "value"), list(facts.items())))
