@@ -189,7 +189,9 @@ class WatchSession:
             cause = first_error(group)
             error = cause
             if isinstance(cause, Unavailable | Indeterminate):
-                error = Unavailable(f"the server that has the subscriptions was lost: {cause}")
+                error = Unavailable(
+                    f"the server that has the subscriptions was lost: {cause.reason}"
+                )
         finally:
             self.ended = True
             for follower in self._followers.values():  # they stay, so that `current` knows them
