@@ -88,7 +88,7 @@ def unpack(body: bytes) -> list[Any]:
     # On the path of each call, types are compared by hand. A `match` takes ten times as long.
     if type(fields) is list and fields and type(fields[0]) is int and 0 <= fields[0] < 1 << 64:
         return fields
-    raise errors.ProtocolError("a message has no valid number")
+    raise errors.ProtocolError("a message has no valid number; its sender may need an upgrade")
 
 
 def pack_error(number: int, error: Exception) -> bytes:
