@@ -25,7 +25,8 @@ import rumor
 from quorum.batteries import Dict, LeaseLost, Lock, hold
 from quorum.health import check
 
-PAUSE_SECONDS = 0.2
+PAUSE_SECONDS = 0.5
+"""Keeps the state small: a large one is compared rarely, and a restarted server waits for that."""
 WRITERS = 2
 """Tasks that write in each process. Their calls are sometimes sent together."""
 RAFT = quorum.Config(heartbeat=0.2, election_timeout=2.0, disk_grace=30.0)
