@@ -12,6 +12,7 @@ class Migration(migrations.Migration):
             [
                 ("id", models.BigAutoField(primary_key=True, auto_created=True, verbose_name="ID")),
                 ("key", models.UUIDField(unique=True)),
+                ("note", models.TextField(blank=True)),
                 ("placed", models.DateTimeField(auto_now_add=True)),
             ],
         ),

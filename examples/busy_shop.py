@@ -1,0 +1,113 @@
+"""A FastAPI shop with several workers, a live summary in each of them, and a scheduled job.
+
+Usage: quorum serve busy_shop:Shop --data-dir data --listen 127.0.0.1:7000
+ then: SHOP_SERVERS=127.0.0.1:7000 uvicorn busy_shop:app --workers 2
+
+Begin with `shop.py`, which is smaller. `python -m tests.life class` operates this program.
+"""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import timedelta
+from itertools import islice
+
+from fastapi import FastAPI, Response
+
+from quorum import ClusterRecovered, ProposalError, Unavailable, aio, command
+from quorum.batteries import Run, Schedules, every
+
+
+@dataclass(frozen=True)
+class Order:
+    """Its customer chooses the key, and can therefore repeat a request safely."""
+
+    key: str
+    note: str
+
+
+class OrderExists(Exception):
+    """An earlier request has stored this order."""
+
+
+@dataclass
+class Shop:
+    """The replicated object."""
+
+    orders: dict[str, Order] = field(default_factory=dict)
+    invoiced: int = 0
+    schedules: Schedules = field(default_factory=Schedules)
+
+    @command
+    def add(self, orders: list[Order]) -> None:
+        """Store all of these orders, or none."""
+        for order in orders:
+            if order.key in self.orders:
+                raise OrderExists(order.key)
+        self.orders.update((order.key, order) for order in orders)
+
+    @command
+    def note_invoices(self, count: int) -> None:
+        """Record that the first `count` orders have their invoices."""
+        self.invoiced = count
+
+    def summary(self) -> dict[str, int]:
+        """Count the orders and the invoices."""
+        return {"orders": len(self.orders), "invoiced": self.invoiced}
+
+    def page(self, start: int, count: int) -> list[Order]:
+        """Return some of the orders, the oldest first."""
+        return list(islice(self.orders.values(), start, start + count))
+
+
+async def send_invoices(_run: Run) -> None:
+    """Run in one of all workers at a time. A real shop would send mail here."""
+    summary = await app.state.shop.read(Shop.summary)
+    await app.state.shop.do(Shop.note_invoices, summary["orders"])
+
+
+async def follow_summary() -> None:
+    """Keep this worker's summary current, also after an outage or a restore."""
+    summaries = app.state.shop.watch(Shop.summary)
+    while True:
+        with suppress(Unavailable, ClusterRecovered):
+            app.state.summary = await anext(summaries)
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    """Give each worker a client, a watcher, and its chance to run the job."""
+    app.state.summary = {}
+    async with aio.connect(os.environ["SHOP_SERVERS"]) as app.state.shop:
+        schedules = app.state.shop.part(lambda shop: shop.schedules)
+        async with (
+            every(schedules, timedelta(seconds=2), send_invoices),
+            asyncio.TaskGroup() as tasks,
+        ):
+            watcher = tasks.create_task(follow_summary())
+            yield
+            watcher.cancel()
+
+
+app = FastAPI(lifespan=lifespan)
+app.add_exception_handler(OrderExists, lambda _, key: Response(f"the order {key} exists", 409))
+app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
+app.add_exception_handler(ClusterRecovered, lambda _, error: Response(str(error), 503))
+
+
+@app.post("/orders", status_code=201)
+async def place_orders(orders: list[Order]) -> None:
+    """Return when a majority of the servers has the orders."""
+    await app.state.shop.do(Shop.add, orders)
+
+
+@app.get("/summary")
+async def show_summary() -> dict[str, int]:
+    """Answer from this worker's memory, without asking a server."""
+    return {"worker": os.getpid(), **app.state.summary}
+
+
+if __name__ == "__main__":
+    raise SystemExit(__doc__)

@@ -1,0 +1,93 @@
+"""What differs between the kinds of applications. Steps and checks are the same for all.
+
+Each application stores a list of orders at `POST /orders`, and answers 201, or 503 in an outage.
+At `GET /summary`, a worker gives its process ID and says what it knows.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeAlias
+
+from tests.life.load import Batch, Orders
+from tests.life.machines import WEB_PORT, WORKERS, Machine
+from tests.life.waiting import PATIENCE
+
+ROOT = Path(__file__).resolve().parents[3]
+
+Run: TypeAlias = Callable[[Machine, str], str]
+"""Types a command on a machine; see `Site.run`."""
+
+
+class Kind(ABC):
+    """An example program, and the commands that operate it."""
+
+    examples = ROOT / "examples"
+    """The folder with the first release."""
+    cluster: str
+    """The cluster's name."""
+    first_batches: tuple[Batch, ...]
+    """The requests that give the application its size."""
+    missed_batches: tuple[Batch, ...] = (Batch(orders=300, note_bytes=1000),)
+    """What is written while a server is away."""
+    workers_outlive_directory = True
+    """False if the workers must end before their server's directory is taken away."""
+
+    @abstractmethod
+    def server_command(self, machine: Machine) -> str:
+        """Return the command that runs the server."""
+
+    @abstractmethod
+    def web_command(self, machine: Machine) -> str:
+        """Return the command that runs the workers."""
+
+    @abstractmethod
+    def variables(self, machine: Machine) -> dict[str, str]:
+        """Return the variables of all processes on a machine."""
+
+    @abstractmethod
+    def stored_orders(self, machine: Machine, run: Run) -> Orders:
+        """Return the orders in this very server's copy, or raise `NotYet`."""
+
+    @abstractmethod
+    def expected_summary(self, orders: int, machines: list[Machine]) -> dict[str, object]:
+        """Return the summary of a worker that is current."""
+
+    @abstractmethod
+    def edit(self, code: Path, release: int) -> str:
+        """Add something to the program in this folder. Return a command that uses it."""
+
+    def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing
+        """Prepare a new cluster for the first workers."""
+
+    def add_server(self, new: Machine, member: Machine, run: Run) -> None:
+        """Make a member of a server that was started with an empty directory."""
+        run(member, f"quorum members --timeout {PATIENCE} {member.address} add {new} {new.address}")
+
+
+def serve_options(machine: Machine) -> str:
+    """Return the options that `quorum serve` and `quorum-sqlite serve` have in common."""
+    options = f"--data-dir {machine.data}"
+    if machine.members:  # A server that begins alone has neither a name nor members.
+        members = ",".join(f"{name}={address}" for name, address in machine.members.items())
+        options += f" --name {machine} --members {members}"
+    if machine.members.get(machine.name) != machine.address:
+        options += f" --listen {machine.address}"
+    return options
+
+
+def uvicorn_options(machine: Machine) -> str:
+    """Return the options of uvicorn. By default it would kill workers on a loaded computer."""
+    return (
+        f"--host {machine.host} --port {WEB_PORT} --workers {WORKERS} --no-access-log "
+        "--timeout-worker-healthcheck 60"
+    )
+
+
+def replace_once(file: Path, old: str, new: str) -> None:
+    """Edit a source file."""
+    text = file.read_text()
+    assert text.count(old) == 1, f"{file} must contain this text exactly once: {old}"
+    file.write_text(text.replace(old, new))

@@ -1,0 +1,73 @@
+"""A FastAPI shop on a replicated class, with 50,000 orders, watchers and a job."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from examples.busy_shop import Shop
+from quorum import ProposalError
+from quorum.blocking import connect
+from tests.life.kinds.kind import Kind, Run, replace_once, serve_options, uvicorn_options
+from tests.life.load import Batch, Orders
+from tests.life.machines import Machine
+from tests.life.waiting import NotYet
+
+ORDERS_PER_PAGE = 2500
+
+NEW_FIELD_AND_COMMAND = """\
+    discount_{release}: int = 0
+
+    @command
+    def set_discount_{release}(self, percent: int) -> None:
+        self.discount_{release} = percent
+
+"""
+CALL_OF_NEW_COMMAND = """\
+import os
+from busy_shop import Shop
+from quorum.blocking import connect
+
+with connect(os.environ["SHOP_SERVERS"]) as shop:
+    shop.do(Shop.set_discount_{release}, 10)
+"""
+
+
+class ReplicatedClass(Kind):
+    """Operates `examples/busy_shop.py`."""
+
+    cluster = "shop"
+    first_batches = (Batch(orders=2000, note_bytes=20),) * 25
+
+    def server_command(self, machine: Machine) -> str:
+        return f"quorum serve busy_shop:Shop {serve_options(machine)}"
+
+    def web_command(self, machine: Machine) -> str:
+        return f"uvicorn busy_shop:app {uvicorn_options(machine)}"
+
+    def variables(self, machine: Machine) -> dict[str, str]:
+        servers = machine.members | {machine.name: machine.address}
+        return {"SHOP_SERVERS": ",".join(servers.values())}
+
+    def stored_orders(self, machine: Machine, run: Run) -> Orders:
+        orders: Orders = {}
+        while True:
+            try:
+                # Each page has its own client, because a busy one moves to the leader.
+                with connect(machine.address) as shop:
+                    page = shop.read(Shop.page, len(orders), ORDERS_PER_PAGE)
+            except ProposalError as error:
+                raise NotYet(f"{machine} does not list its orders: {error}") from None
+            orders |= {order.key: order.note for order in page}
+            if len(page) < ORDERS_PER_PAGE:
+                return orders
+
+    def expected_summary(self, orders: int, machines: list[Machine]) -> dict[str, object]:
+        """The watcher has seen the last order, and the job has run since then."""
+        return {"orders": orders, "invoiced": orders}
+
+    def edit(self, code: Path, release: int) -> str:
+        place = "    def summary("
+        addition = NEW_FIELD_AND_COMMAND.format(release=release)
+        replace_once(code / "busy_shop.py", place, addition + place)
+        (code / "use_release.py").write_text(CALL_OF_NEW_COMMAND.format(release=release))
+        return "python use_release.py"

@@ -1,0 +1,49 @@
+"""Situations that no life has yet, because the library is known to fail in them.
+
+Each life that passes prints those of its kind. A repair adds its situation, and deletes it here.
+"""
+
+_EDITED_RESULT = (
+    "An edit that changes what a command does, and a crash during a rollout. Servers can end with "
+    "different states or refuse to start, so `roll_out` only adds to the program."
+)
+
+LEFT_OUT = {
+    "class": [
+        _EDITED_RESULT,
+        (
+            "A listing of all orders in one read, and a watcher for each customer. The first "
+            "causes elections and the second slows all writes, so the orders are read in pages, "
+            "and each worker has one watcher."
+        ),
+        (
+            "Servers of `serve_and_connect`. A busy worker would slow the whole cluster, so the "
+            "servers are those of `quorum serve`."
+        ),
+        (
+            "A job that hangs, kills its worker, or fails on one machine. Its holder would keep "
+            "it or the next worker die of it, so the shop's job is a harmless one."
+        ),
+    ],
+    "sqlite": [
+        (
+            "Workers that run while their server's directory is gone. SQLite would create a local "
+            "file in its place, so `workers_outlive_directory` is false."
+        ),
+        (
+            "Connections that stay open through a restore or a recovery. They can corrupt the "
+            "database, so Django opens one for each request."
+        ),
+        (
+            "Large commits or slow writers on several machines at once. They take the turn to "
+            "write from each other, so only one machine at a time sends a large batch."
+        ),
+    ],
+    "registry": [
+        _EDITED_RESULT,
+        (
+            "A block of `keep` around the `yield` of a lifespan. It does not resume after an "
+            "outage, so the example repeats it in the task `stay_listed`."
+        ),
+    ],
+}

@@ -1,0 +1,37 @@
+"""How a life fails, and how it waits: for conditions, so that a loaded computer is only slower."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+PATIENCE = 240.0
+"""Seconds after which a condition counts as one that will never hold."""
+
+PAUSE_MIN = 0.05
+PAUSE_MAX = 2.0
+
+
+class Failure(Exception):
+    """A promise is broken."""
+
+
+class NotYet(Failure):
+    """A condition does not hold now. `wait_until` tries again; anywhere else it is a failure."""
+
+
+def wait_until(goal: str, attempt: Callable[[], T], patience: float = PATIENCE) -> T:
+    """Repeat an attempt until it no longer raises `NotYet`, and return its result."""
+    began = time.monotonic()
+    while True:
+        try:
+            return attempt()
+        except NotYet as reason:
+            waited = time.monotonic() - began
+            if waited > patience:
+                raise Failure(f"Waited {waited:.0f} s until {goal}, in vain. {reason}") from None
+        # The pauses grow, because attempts take the processor from those that we wait for.
+        time.sleep(min(PAUSE_MIN + waited / 5, PAUSE_MAX))
