@@ -12,8 +12,9 @@ import httpx
 import pytest
 
 from benchmarks.cluster import free_ports
-from tests.test_web_applications import NAMES, ROOT, start, wait_until  # noqa: F401 - a fixture
+from tests.test_web_applications import ROOT, start, wait_until  # noqa: F401 - a fixture
 
+NAMES = ("ann", "bob", "cem")
 TEXT = (ROOT / "docs/guides/leader-election.md").read_text()
 FILES = dict(re.findall(r"<!-- file: (\S+) -->\n```python\n(.*?)```", TEXT, re.DOTALL))
 

@@ -6,21 +6,17 @@ import signal
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from threading import Event
 from uuid import uuid4
 
 import httpx
-import psutil
 import pytest
 
 from benchmarks.cluster import free_ports
 
 ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "examples"
-NAMES = ("ann", "bob", "cem")
 PATIENT = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "20", "GUNICORN_CMD_ARGS": "--timeout=600"}
 """With their defaults, servers on a loaded machine kill workers that start slowly. uvicorn may
 wait for the whole health check of a worker that ends, so that must stay short."""
@@ -65,66 +61,23 @@ def web_client(port):
     return httpx.Client(base_url=url, headers=headers, timeout=60, trust_env=False)
 
 
-def place_orders(web, acknowledged, stop):
-    """Repeat each order until it is acknowledged. Only a repetition may find that it exists."""
-    while not stop.is_set():
-        order, expected = {"id": str(uuid4()), "price": "1.10"}, {201, 503}
-        status = None
-        while status not in (201, 409):
-            try:
-                status = web.post("/orders", json=order).status_code
-            except httpx.TransportError:
-                time.sleep(0.05)
-            else:
-                assert status in expected
-            expected.add(409)
-        acknowledged.append((order["id"], order["price"]))
-
-
 def test_the_shop_has_at_most_60_lines():
     """That is all that a replicated service needs."""
     assert len((EXAMPLES / "shop.py").read_text().splitlines()) <= 60
 
 
 @pytest.mark.long
-def test_the_shop_loses_no_order_when_each_process_is_killed(start, tmp_path):
-    """Three servers and two workers are killed under load. Each order is there once."""
-    *ports, web_port = free_ports(4)
-    members = ",".join(f"{n}=127.0.0.1:{port}" for n, port in zip(NAMES, ports, strict=True))
-    acknowledged, stop = [], Event()
+def test_the_shop_stores_a_repeated_order_once(start, tmp_path):
+    """`tests.life` takes a larger shop through kills."""
+    port, web_port = free_ports(2)
+    start(f"quorum serve shop:Shop --data-dir {tmp_path} --listen 127.0.0.1:{port}", EXAMPLES)
+    start(f"uvicorn shop:app --port {web_port}", EXAMPLES, SHOP_SERVERS=f"127.0.0.1:{port}")
+    order = {"id": str(uuid4()), "price": "1.10"}
 
-    def serve(name):
-        options = f"--name {name} --members {members} --data-dir {tmp_path / name}"
-        return start(f"quorum serve shop:Shop {options}", EXAMPLES)
-
-    def wait_for_orders():
-        count = len(acknowledged) + 20
-        wait_until(lambda: len(acknowledged) >= count or any(each.done() for each in customers))
-
-    servers = {name: serve(name) for name in NAMES}
-    line = f"uvicorn shop:app --workers 2 --port {web_port} --no-access-log"
-    uvicorn = psutil.Process(start(line, EXAMPLES, SHOP_SERVERS=members).pid)
-    with web_client(web_port) as web, ThreadPoolExecutor() as pool:
-        customers = [pool.submit(place_orders, web, acknowledged, stop) for _ in range(4)]
-        try:
-            wait_for_orders()
-            workers = [each for each in uvicorn.children() if "spawn_main" in str(each.cmdline())]
-            assert len(workers) == 2
-            for name in NAMES:
-                servers[name].kill()
-                servers[name].wait()
-                if workers:
-                    workers.pop().kill()  # uvicorn replaces it
-                wait_for_orders()
-                servers[name] = serve(name)
-        finally:
-            stop.set()
-        for customer in customers:
-            customer.result()
-        listed = [(order["id"], order["price"]) for order in web.get("/orders").json()]
-        assert web.post("/orders", json={"id": listed[0][0], "price": 1}).status_code == 409
-
-    assert sorted(listed) == sorted(acknowledged)
+    with web_client(web_port) as web:
+        wait_until(lambda: web.get("/orders").status_code == 200)
+        assert [web.post("/orders", json=order).status_code for _ in range(2)] == [201, 409]
+        assert web.get("/orders").json() == [order]
 
 
 @pytest.mark.long

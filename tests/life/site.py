@@ -29,8 +29,6 @@ class Site:
 
     def __init__(self, kind: Kind, home: Path, patience: float) -> None:
         self.kind, self.home, self.patience = kind, home, patience
-        self.variables: dict[str, str] = {}
-        """Each server, worker and command gets these variables."""
         self.release = 1
         self.load = Load()
         self._began = time.monotonic()
@@ -108,7 +106,8 @@ class Site:
         return self.wait_until(goal, partial(self.load.place, machine, batch))
 
     def _shell(self, machine: Machine) -> Shell:
-        return Shell(machine.code, self.variables | self.kind.variables(machine))
+        """Return the environment of each server, worker and command on a machine."""
+        return Shell(machine.code, self.kind.variables(machine))
 
     # What the operator waits for
 

@@ -6,7 +6,9 @@ It gives no further help. To add one, write a function, and list it at the end o
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import time
 from collections.abc import Callable
 from functools import partial
@@ -45,6 +47,13 @@ def kill(site: Site, random: Random) -> None:
     victim.kill()
     _go_on_without(site, victim)
     site.start(victim)
+
+
+def kill_worker(site: Site, random: Random) -> None:
+    """A worker of each machine crashes, and its web server starts another one."""
+    for machine in site.machines:
+        summary = site.wait_until(f"{machine} answers", partial(site.load.summary, machine))
+        os.kill(summary["worker"], signal.SIGKILL)
 
 
 def freeze(site: Site, random: Random) -> None:
@@ -171,7 +180,7 @@ def recover(site: Site, random: Random) -> None:
 
 
 def _choose_victim(site: Site, random: Random) -> Machine:
-    """Choose the leader half of the time. A seed decides the role, since elections are not its."""
+    """Choose the leader half of the time. The seed decides the role, and not the name."""
     leader = site.wait_ready()
     victim = random.choice([leader, leader, *site.others(leader)])
     site.say(f"It hits {victim}, {'the leader' if victim is leader else 'a follower'}.")
@@ -231,6 +240,7 @@ def _by_name(*steps: Step) -> dict[str, Step]:
 BEGINNINGS = _by_name(found, grow)
 LATER_STEPS = _by_name(
     kill,
+    kill_worker,
     freeze,
     lose_majority,
     lose_disk,
