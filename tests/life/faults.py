@@ -58,7 +58,21 @@ FAULTS = {
         right='if peer is not None and peer.server_id in ("", server_id):',
         wrong="if peer is not None:",
         life=Life("sqlite", ["found", "lose_disk"]),
-        symptom="not ready: (this server has no data|receiving the state)",
+        symptom="not ready: receiving the state",
+    ),
+    "snapshot_goes_to_old_address": Fault(
+        "quorum/net/tcp.py",
+        right="addresses + peer.candidates(process)",
+        wrong="[peer.given]",
+        life=Life("sqlite", ["found", "replace_machine"]),
+        symptom="not ready: receiving the state",
+    ),
+    "moved_site_keeps_old_addresses": Fault(
+        "quorum/trio/addresses.py",
+        right="await _store(loop, now, address)",
+        wrong="pass",
+        life=Life("sqlite", ["found", "move_site"]),
+        symptom="no answer",
     ),
     "sqlite_cannot_be_recovered": Fault(
         "quorum/cli/recover.py",

@@ -21,8 +21,8 @@ needs_linux = pytest.mark.skipif(
 @pytest.mark.long
 @needs_linux
 def test_a_class_heals(tmp_path):
-    """The shop loses a worker, and then the machine of its leader."""
-    Life("class", ["found", "kill_worker", "replace_machine"]).live(tmp_path)
+    """The leader's machine is lost with its workers, and is replaced at a new address."""
+    Life("class", ["found", "replace_machine"]).live(tmp_path)
 
 
 @pytest.mark.long

@@ -8,8 +8,12 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-PATIENCE = 240.0
-"""Seconds after which a condition counts as one that will never hold."""
+PATIENCE = 300.0
+"""Seconds after which a condition counts as one that will never hold.
+
+The longest wait is for a restarted server. It is ready only after the next comparison of the
+replicas, which with 50,000 orders on a loaded computer can be minutes away.
+"""
 
 PAUSE_MIN = 0.05
 PAUSE_MAX = 2.0
