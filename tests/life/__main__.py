@@ -9,7 +9,6 @@ The exit status is 0 if all checks have passed, 1 if one has failed, and 2 for i
 
 from __future__ import annotations
 
-import shutil
 import signal
 import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
@@ -37,7 +36,6 @@ def main(arguments: list[str] | None = None) -> int:
     except Failure as failure:
         print("\nFAILED", failure, *failure.__notes__, sep="\n")
         return 1
-    shutil.rmtree(home)
     print("\nThe application has healed after each step.")
     for situation in LEFT_OUT[options.kind]:
         print("Left out:", situation)

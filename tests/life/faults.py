@@ -44,7 +44,7 @@ class Fault:
             replace_once(sources / self.file, self.right, self.wrong)
             try:
                 with patch.dict(os.environ, PYTHONPATH=str(sources)):
-                    self.life.live(Path(folder), PATIENCE)
+                    self.life.live(Path(folder, "site"), PATIENCE)
             except Failure as failure:
                 print(failure)
                 is_last_step = f"in step {len(self.life.steps)}," in failure.__notes__[0]

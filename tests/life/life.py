@@ -1,7 +1,12 @@
-"""One life: its steps in order, and all checks after each of them."""
+"""One life: its steps in order, and all checks after each of them.
+
+`steps` and `checks` are written for a `site`, which has three `machines` and their `load`. What
+differs between a class, SQLite and a registry is in `kinds`.
+"""
 
 from __future__ import annotations
 
+import shutil
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -37,7 +42,7 @@ class Life:
     seed: int = 1
 
     def live(self, home: Path, patience: float = PATIENCE) -> None:
-        """Run in an empty folder. A `Failure` says in its notes what to do next."""
+        """Run in a folder, and delete it unless there is a `Failure`, whose notes say more."""
         with closing(Site(KINDS[self.kind], home, patience)) as site:
             for number, name in enumerate(self.steps, 1):
                 try:
@@ -48,6 +53,7 @@ class Life:
                     error.add_note(f"That was in step {number}, {name}. To repeat it: {command}")
                     error.add_note(f"Logs and data are in {home}. Begin with operator.log.")
                     raise
+        shutil.rmtree(home)
 
     def _take_step(self, site: Site, number: int, name: str) -> None:
         step = STEPS[name]

@@ -22,6 +22,10 @@ Orders: TypeAlias = dict[str, str]
 PAUSE = 0.1
 """Seconds between two orders of one customer."""
 REQUEST_SECONDS_MAX = 60.0
+HEADERS = {
+    "Connection": "close",  # With a new connection for each request, all workers get some.
+    "Host": "localhost",  # The Django site accepts no other name.
+}
 
 
 @frozen
@@ -93,10 +97,7 @@ class Load:
         self._is_paused = False
         self._has_ended = Event()
         self._customers: list[Thread] = []
-        # Each request has a connection of its own, so that all workers get some.
-        self._http = httpx.Client(
-            headers={"Connection": "close"}, timeout=REQUEST_SECONDS_MAX, trust_env=False
-        )
+        self._http = httpx.Client(headers=HEADERS, timeout=REQUEST_SECONDS_MAX, trust_env=False)
 
     def add_customer(self, machine: Machine) -> None:
         customer = Thread(target=self._keep_ordering, args=[machine], daemon=True)

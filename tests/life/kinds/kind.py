@@ -78,12 +78,10 @@ def serve_options(machine: Machine) -> str:
     return options
 
 
-def uvicorn_options(machine: Machine) -> str:
-    """Return the options of uvicorn. By default it would kill workers on a loaded computer."""
-    return (
-        f"--host {machine.host} --port {WEB_PORT} --workers {WORKERS} --no-access-log "
-        "--timeout-worker-healthcheck 60"
-    )
+def uvicorn_command(machine: Machine, application: str) -> str:
+    """Return the command of uvicorn. Without the variable, it kills workers that start slowly."""
+    options = f"--host {machine.host} --port {WEB_PORT} --workers {WORKERS} --no-access-log"
+    return f"env UVICORN_TIMEOUT_WORKER_HEALTHCHECK=30 uvicorn {application} {options}"
 
 
 def replace_once(file: Path, old: str, new: str) -> None:

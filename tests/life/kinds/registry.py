@@ -7,7 +7,7 @@ from pathlib import Path
 from catalog import CatalogError, Consistency
 from catalog.blocking import connect_node
 from examples import warehouse
-from tests.life.kinds.kind import Kind, Run, replace_once, uvicorn_options
+from tests.life.kinds.kind import Kind, Run, replace_once, uvicorn_command
 from tests.life.load import Batch, Orders
 from tests.life.machines import WORKERS, Machine
 from tests.life.waiting import NotYet
@@ -44,7 +44,7 @@ class Registry(Kind):
         return f"python warehouse.py {arguments}"
 
     def web_command(self, machine: Machine) -> str:
-        return f"uvicorn --factory warehouse:registered_app {uvicorn_options(machine)}"
+        return uvicorn_command(machine, "--factory warehouse:registered_app")
 
     def variables(self, machine: Machine) -> dict[str, str]:
         return {"CATALOG_AGENT": machine.address}

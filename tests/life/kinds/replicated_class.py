@@ -7,7 +7,7 @@ from pathlib import Path
 from examples.busy_shop import Shop
 from quorum import ProposalError
 from quorum.blocking import connect
-from tests.life.kinds.kind import Kind, Run, replace_once, serve_options, uvicorn_options
+from tests.life.kinds.kind import Kind, Run, replace_once, serve_options, uvicorn_command
 from tests.life.load import Batch, Orders
 from tests.life.machines import Machine
 from tests.life.waiting import NotYet
@@ -42,7 +42,7 @@ class ReplicatedClass(Kind):
         return f"quorum serve busy_shop:Shop {serve_options(machine)}"
 
     def web_command(self, machine: Machine) -> str:
-        return f"uvicorn busy_shop:app {uvicorn_options(machine)}"
+        return uvicorn_command(machine, "busy_shop:app")
 
     def variables(self, machine: Machine) -> dict[str, str]:
         servers = machine.members | {machine.name: machine.address}

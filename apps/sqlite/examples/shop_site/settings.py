@@ -13,7 +13,6 @@ DATABASES = {
 }
 
 DEBUG = True  # so that Django serves the styles of its admin pages
-ALLOWED_HOSTS = ["*"]
 SECRET_KEY = "only for this demo"
 ROOT_URLCONF = "shop_site.urls"
 STATIC_URL = "static/"
