@@ -23,7 +23,8 @@ class Leased:
         self.is_used_elsewhere = False
         """True while the block runs in asyncio or in a thread. If the context manager is cancelled
         meanwhile, that block has not ended yet, so nothing may be released."""
-        self._clock = trio.lowlevel.current_clock()
+        is_in_trio = trio.lowlevel.in_trio_run()  # a unit test may make a token anywhere
+        self._now = trio.lowlevel.current_clock().current_time if is_in_trio else monotonic
         self._process = os.getpid()
         self._is_over = False
         self._ended = threading.Event()
@@ -31,7 +32,7 @@ class Leased:
 
     def seconds_left(self) -> float:
         """Return the time until the deadline; 0 if the lease is over."""
-        seconds = self.deadline - self._clock.current_time()
+        seconds = self.deadline - self._now()
         if seconds <= 0 or os.getpid() != self._process:
             self._is_over = True
         return 0.0 if self._is_over else seconds

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from functools import wraps
-
 import trio
-from attrs import evolve
 
-from quorum.batteries import clock_vote, jobs, leases, lock, schedules, timetable
+from quorum.batteries import (
+    clock_vote,
+    job_records,
+    job_scheduler,
+    job_worker,
+    leases,
+    lock,
+    timetable,
+)
 from quorum.calls.undo import Claim
 from quorum.objects.batch_format import join_calls
 from quorum.remote.service import Service
@@ -102,29 +107,46 @@ def job_trusts_its_own_clock(patch):
 
 @broken(MONTH)
 def interrupted_run_is_forgotten(patch):
-    """Records a run as ended when it begins, so that a successor does not repeat it."""
-    begin = schedules.Schedules.begin
-
-    @wraps(begin)
-    def sabotaged(self, name, run, since, next_due):
-        return begin(self, name, evolve(run, outcome="succeeded"), since, next_due)
-
-    patch.setattr(schedules.Schedules, "begin", sabotaged)
+    """Takes each run for ended, so that a successor does not repeat it."""
+    patch.setattr(job_records.JobRecord, "unfinished_run", None)
 
 
 @broken(MONTH)
 def missed_times_cause_a_storm(patch):
     """Runs a job for each due time that an outage has missed."""
-    patch.setattr(timetable.Timetable, "last_until", lambda _timetable, _time: timetable.EPOCH)
+    patch.setattr(job_scheduler, "CATCH_UP_SECONDS", float("inf"))
 
 
 @broken(Named(JOBS + "test_a_restart_skips_and_repeats_nothing"))
 def stop_interrupts_a_short_run(patch):
     """Cancels a run at once when its copy stops, so that each rollout repeats runs."""
-    patch.setattr(jobs, "STOP_SECONDS", 0.0)
+    patch.setattr(
+        job_scheduler.Scheduler, "stop", lambda _scheduler, _since: trio.lowlevel.checkpoint()
+    )
 
 
-@broken(Named(JOBS + "test_only_the_holder_begins_a_run_and_only_once"))
-def stale_holder_begins_a_run(patch):
-    """Lets a copy begin a run although another copy has the job's lock."""
-    patch.setattr(schedules.Schedules, "_holds", lambda _schedules, _name, _token: True)
+CLAIMS = Named(JOBS + "test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once")
+
+
+@broken(CLAIMS)
+def claim_ignores_the_lease(patch):
+    """Lets a worker begin a run although another worker has the job's lock."""
+    patch.setattr(lock.Lock, "_has_expired", lambda _lock, _at: True)
+
+
+@broken(CLAIMS)
+def due_time_is_claimed_twice(patch):
+    """Forgets which due times have been run."""
+    patch.setattr(job_records.JobRecord, "is_settled", lambda _record, _due: False)
+
+
+@broken(Named(JOBS + "test_a_job_leaves_broken_machines"))
+def job_returns_to_a_broken_machine(patch):
+    """Treats all workers alike, whatever has become of their runs."""
+    patch.setattr(job_records.JobRecord, "rank", lambda _record, _worker: 0)
+
+
+@broken(Named(JOBS + "test_clocks_in_1970_have_no_vote"))
+def clock_in_1970_votes(patch):
+    """Believes a clock that was never set."""
+    patch.setattr(job_worker, "EARLIEST", timetable.EPOCH)

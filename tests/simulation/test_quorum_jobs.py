@@ -4,6 +4,8 @@ Three copies run the real `every` against the real `Schedules`. A month of Raft'
 renewals would take hours, so two things are not real. A model stands for Raft: it applies commands
 to one object after a random delay, also late or without an answer. And all time limits of locks and
 jobs are `SCALE` times as long, so a lease lasts for two hours.
+
+A shorter test has real servers, and the real time limits.
 """
 
 from __future__ import annotations
@@ -27,20 +29,34 @@ from attrs import define
 from trio.testing import MockClock
 
 from quorum import Indeterminate, Moment
-from quorum.batteries import Run, Schedules, clock_vote, election, every, jobs, lock, schedules
+from quorum.batteries import (
+    Run,
+    Schedules,
+    clock_vote,
+    every,
+    job_records,
+    job_scheduler,
+    job_worker,
+    jobs,
+    lock,
+    schedules,
+)
+from quorum.config import Config
+from quorum.testing import open_cluster
 from quorumkit.simulation.scheduling import seeded
 
 SCALE = 480
 LIMITS = {
     lock: "PLACE_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS EXPIRY_MARGIN",
-    election: "RESTART_SECONDS EXPIRY_MARGIN",
     clock_vote: "TOLERANCE_SECONDS VOTE_SECONDS VOTE_SECONDS_MAX ROUTINE_SECONDS",
-    schedules: "TOLERANCE_SECONDS",
-    jobs: "CATCH_UP_SECONDS STOP_SECONDS SLEEP_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS "
-    "RESTART_SECONDS",
+    job_records: "TOLERANCE_SECONDS",
+    job_scheduler: "CATCH_UP_SECONDS HEAD_START_SECONDS STAGGER_SECONDS RETRY_SECONDS RELEASE_SECONDS",
+    job_worker: "CHECK_IN_SECONDS POLL_SECONDS JUMP_SECONDS RETRY_SECONDS VOTE_SECONDS ROUTINE_SECONDS",
+    jobs: "SHUTDOWN_GAP_SECONDS",
 }
 HOUR, DAY = 3600, 24 * 3600
 LEASE, MONTH = 15 * SCALE, 30 * DAY
+DURATIONS: dict[str, Any] = {"lease": LEASE, "grace": jobs.GRACE * SCALE, "timeout": 6 * HOUR}
 BERLIN = ZoneInfo("Europe/Berlin")
 JOBS: dict[str, str | float] = {"nightly": "30 2 * * *", "hourly": HOUR}
 NAMES = ("ann", "bob", "cem")
@@ -161,6 +177,11 @@ class World:
         self.disruptions: list[tuple[float, float]] = []
         """The periods in which due times may be skipped."""
         self.clock_errors: dict[str, float] = {}
+        self.broken = ""
+        """The machine on which each run fails."""
+        self.next_fate = ""
+        self.fates: dict[tuple[str, float], str] = {}
+        """The runs that are "fatal" or "hung", by their job and due time."""
         self.copies: dict[str, Copy] = {}
         for name in NAMES:
             self.start_copy(name)
@@ -176,7 +197,7 @@ class World:
     async def _run_copy(self, copy: Any) -> None:
         async def run(name):
             job = partial(self._job, name)
-            async with every(copy, JOBS[name], job, timezone=BERLIN, name=name, lease=LEASE):
+            async with every(copy, JOBS[name], job, timezone=BERLIN, name=name, **DURATIONS):
                 await copy.may_stop.wait()
 
         current_copy.set(copy)
@@ -190,8 +211,13 @@ class World:
         copy, due = current_copy.get(), (run.due - self.start).total_seconds()
         attempt = Attempt(due, run, copy, trio.current_time())
         self.attempts[name].append(attempt)
+        if name == "hourly" and self.next_fate:
+            self.fates[name, due], self.next_fate = self.next_fate, ""
+        fate = self.fates.get((name, due))
+        if fate == "fatal":
+            self.nursery.start_soon(self.kill, copy)
         try:
-            await trio.sleep(self.random.uniform(0, 1500))
+            await trio.sleep(inf if fate else self.random.uniform(0, 1500))
         finally:
             attempt.was_frozen = trio.current_time() < copy.frozen_until
             with trio.CancelScope(shield=True):  # a frozen process notices no cancellation
@@ -199,11 +225,14 @@ class World:
             attempt.ended = trio.current_time()
         run.token.check()
         attempt.is_complete = True
-        if self.random.random() < 0.05:
+        if copy.server.id == self.broken:
+            raise OSError("the database is down")
+        if not self.broken and self.random.random() < 0.05:
             raise KeyError("the job has a bug")
 
     async def harm(self) -> None:
         faults = [self.kill, self.freeze, self.cut_off, self.outage, self.rollout, self.step_clock]
+        faults += [self.break_machine, self.fatal_run, self.hung_run]
         while trio.current_time() < MONTH - 3 * DAY:
             for fault in self.random.sample(faults, len(faults)):
                 await trio.sleep(self.random.uniform(5, 10) * HOUR)
@@ -245,6 +274,22 @@ class World:
             self.start_copy(name)
             await trio.sleep(HOUR)
 
+    async def break_machine(self, copy: Copy) -> None:
+        self.broken, before = copy.server.id, len(self.attempts["hourly"])
+        await trio.sleep(10 * HOUR)
+        machines = [each.copy.server.id for each in self.attempts["hourly"][before:]]
+        assert machines.count(self.broken) <= 1, "a job leaves a broken machine"
+        self.broken = ""
+
+    async def fatal_run(self, _copy: Copy) -> None:
+        self.clock_errors = {}  # the one copy that is left could not be outvoted
+        self.next_fate = "fatal"
+        await self._disrupt(20)
+
+    async def hung_run(self, _copy: Copy) -> None:
+        self.next_fate = "hung"
+        await self._disrupt(7)
+
     async def step_clock(self, copy: Copy) -> None:
         """Make this clock wrong until the next step, which corrects it."""
         error = self.random.choice((-1, 1)) * self.random.choice((3 * HOUR, DAY, 365 * DAY))
@@ -278,10 +323,13 @@ def check(world: World, name: str) -> None:
         is_fenced = earlier.was_frozen and not earlier.is_complete
         assert earlier.ended <= later.began or is_fenced, "runs do not overlap"
         assert earlier.due <= later.due, "no due time returns"
+        assert earlier.run.token < later.run.token, "tokens rise"
         if earlier.due == later.due:
             assert is_disrupted(earlier.ended), "only a run that was interrupted is repeated"
             assert earlier.run.attempt < later.run.attempt, "a repetition can tell"
-            assert earlier.run.token < later.run.token, "tokens rise"
+        elif fate := world.fates.get((name, earlier.due)):
+            limit = schedules.ATTEMPTS_MAX if fate == "fatal" else 1
+            assert limit == earlier.run.attempt, "a run that cannot end is given up"
         else:
             assert earlier.is_complete, "each run that begins is run to its end"
     skipped = {due for due in due_times if due < MONTH - HOUR} - {each.due for each in attempts}
@@ -291,7 +339,7 @@ def check(world: World, name: str) -> None:
 async def run_month(start: datetime, seed: int, patch: pytest.MonkeyPatch) -> World:
     async with trio.open_nursery() as nursery:
         world = World(start, nursery, Random(seed))
-        patch.setattr(jobs, "time", SimpleNamespace(time=world.wall_clock))
+        patch.setattr(job_worker, "time", SimpleNamespace(time=world.wall_clock))
         nursery.start_soon(world.harm)
         await trio.sleep_until(MONTH)
         nursery.cancel_scope.cancel()
@@ -312,3 +360,58 @@ def test_each_due_time_of_a_month_is_run_to_its_end_once(month, seed, monkeypatc
     for name in JOBS:
         check(world, name)
     assert any(each.run.attempt > 1 for each in world.attempts["hourly"]), "faults have hit runs"
+    assert {"fatal", "hung"} == set(world.fates.values())
+
+
+@pytest.mark.long
+async def test_real_servers_outlast_a_broken_machine_a_fatal_run_and_a_hung_run(
+    autojump_clock, monkeypatch
+):
+    """The job is due every ten seconds. The fatal run takes the server of its machine with it."""
+    start, fatal, hung = datetime(2027, 1, 1, tzinfo=UTC), 50, 200
+    clock = SimpleNamespace(time=lambda: start.timestamp() + trio.current_time())
+    monkeypatch.setattr(job_worker, "time", clock)
+    attempts, running = [], trio.Lock()
+
+    async def job(name, has_died, run):
+        due = (run.due - start).total_seconds()
+        attempts.append(
+            SimpleNamespace(due=due, name=name, token=run.token, overlaps=running.locked())
+        )
+        async with running:
+            if due == fatal:
+                has_died.set()
+            await trio.sleep(inf if due in (fatal, hung) else 1)
+        if name == attempts[0].name:
+            raise OSError("the database is down")
+
+    async def supervise(name):
+        while True:
+            has_died = trio.Event()
+            own_job = partial(job, name, has_died)
+            async with every(cluster.replicas[name], 10, own_job, name="job", timeout=15, grace=0):
+                await has_died.wait()
+                await cluster.stop(name)
+            await trio.sleep(5)
+            await cluster.start(name)
+
+    config = Config(heartbeat=0.5, election_timeout=2.0)
+    async with open_cluster(Schedules, config=config) as cluster, trio.open_nursery() as nursery:
+        for name in cluster.replicas:
+            nursery.start_soon(supervise, name)
+        await trio.sleep_until(265)
+        statuses = [(await each.read(Schedules.jobs))["job"] for each in cluster.replicas.values()]
+        nursery.cancel_scope.cancel()
+
+    times = [each.due for each in attempts]
+    assert [20, 30, 40] + [fatal] * schedules.ATTEMPTS_MAX == [
+        due for due in times if 10 < due <= fatal
+    ]
+    assert list(range(hung, 261, 10)) == [due for due in times if due >= hung]
+    for earlier, later in pairwise(attempts):
+        assert earlier.token < later.token
+        assert not later.overlaps
+        if earlier.due in (fatal, hung) or earlier.name == attempts[0].name:
+            assert earlier.name != later.name, "another machine is preferred"
+    failed = {fatal, hung} | {each.due for each in attempts if each.name == attempts[0].name}
+    assert [len(failed)] * 3 == [each.failures for each in statuses]

@@ -9,6 +9,9 @@ from quorum.batteries.containers import Set as Set
 from quorum.batteries.containers import wait_item as wait_item
 from quorum.batteries.election import lead as lead
 from quorum.batteries.election import leading as leading
+from quorum.batteries.job_records import JobStatus as JobStatus
+from quorum.batteries.job_records import Run as Run
+from quorum.batteries.job_records import RunStatus as RunStatus
 from quorum.batteries.jobs import every as every
 from quorum.batteries.leases import Change as Change
 from quorum.batteries.leases import Changes as Changes
@@ -20,8 +23,5 @@ from quorum.batteries.lock import Lock as Lock
 from quorum.batteries.lock import Locks as Locks
 from quorum.batteries.lock import Token as Token
 from quorum.batteries.lock import hold as hold
-from quorum.batteries.schedules import JobStatus as JobStatus
-from quorum.batteries.schedules import Run as Run
-from quorum.batteries.schedules import RunStatus as RunStatus
 from quorum.batteries.schedules import Schedules as Schedules
 from quorum.batteries.value import Value as Value

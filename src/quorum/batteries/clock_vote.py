@@ -29,7 +29,12 @@ VOTE_SECONDS_MAX: Final = 15.0
 """The time that they have while most voters are missing, which may be reconnecting."""
 
 ROUTINE_SECONDS: Final = 60.0
-"""The interval of votes without a cause. They find a clock that was wrong from the beginning."""
+"""The least interval of votes without a cause. They find a clock that was always wrong."""
+
+
+def machine_of(copy: str) -> str:
+    """Return the first part of `machine/process`."""
+    return copy.rpartition("/")[0]
 
 
 @define
@@ -80,6 +85,17 @@ class ClockVote:
             self._begin(copy, own, cluster_time)
         return clock if abs(own - self.offset) <= TOLERANCE_SECONDS else cluster_time + self.offset
 
+    def repeat_if_outdated(self, copy: str, clock: float, cluster_time: float) -> None:
+        """Begin again if a new copy contradicts a vote that may be from before an outage."""
+        own, is_new = clock - cluster_time, copy not in self.reported | self.counted
+        if (
+            is_new
+            and self._is_complete(cluster_time)
+            and abs(own - self.offset) > TOLERANCE_SECONDS
+        ):
+            self._begin(copy, own, cluster_time)
+            self.is_in_doubt = True
+
     def _begin(self, copy: str, offset: float, cluster_time: float) -> None:
         self.number += 1
         self.began, self.reported = cluster_time, {copy: offset}
@@ -92,7 +108,7 @@ class ClockVote:
     def _count(self) -> None:
         by_machine = defaultdict(list)
         for copy, offset in self.reported.items():
-            by_machine[copy.rpartition("/")[0]].append(offset)
+            by_machine[machine_of(copy)].append(offset)
         self.offset = self._median([self._median(each) for each in by_machine.values()])
         self.counted, self.reported, self.is_in_doubt = self.reported, {}, False
 

@@ -13,8 +13,8 @@ from typing import Any, TypeAlias
 
 import trio
 
+from quorum.batteries.job_records import Run
 from quorum.batteries.lock import LeaseLost
-from quorum.batteries.schedules import Run
 from quorumkit.bridge.from_asyncio import AsyncOpening
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.user_functions import UserLoop, is_async

@@ -13,8 +13,9 @@ from typing import Any, Final, overload
 import trio
 
 from quorum import QuorumError
+from quorum.batteries.job_records import JobStatus
 from quorum.batteries.jobs import TrioSchedules
-from quorum.batteries.schedules import JobStatus, Schedules
+from quorum.batteries.schedules import Schedules
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers, is_blocking
@@ -80,6 +81,7 @@ class _JobsCollector(Collector):
         next_due = _timestamp("next_due", "The next due time of a job that some copy has.")
         success = _timestamp("last_success", "The end of the last run that has succeeded.")
         last_run = _timestamp("last_run", "The due time of the last run.", "outcome", "copy")
+        running = _timestamp("running_since", "The beginning of the attempt that is under way.")
         runs = CounterMetricFamily(
             "quorum_job_runs", "Runs that have ended, on all copies.", labels=("name", "outcome")
         )
@@ -90,9 +92,11 @@ class _JobsCollector(Collector):
                 success.add_metric((name,), job.last_success.timestamp())
             if last := job.last_run:
                 last_run.add_metric((name, last.outcome, last.copy), last.due.timestamp())
+                if last.outcome == "running":
+                    running.add_metric((name,), last.began.timestamp())
             runs.add_metric((name, "succeeded"), job.successes)
             runs.add_metric((name, "failed"), job.failures)
-        yield from (next_due, success, last_run, runs)
+        yield from (next_due, success, last_run, running, runs)
 
 
 def _timestamp(name: str, text: str, *labels: str) -> GaugeMetricFamily:

@@ -93,11 +93,11 @@ class LeaseLost(QuorumError):
 class Token(int, Leased):
     """The fencing token of a lock that `hold` has acquired. Use it as any other integer."""
 
-    def __new__(cls, number: int, deadline: float) -> Self:  # noqa: ARG004 - for `__init__`
+    def __new__(cls, number: int, deadline: float = inf) -> Self:  # noqa: ARG004 - for `__init__`
         """Make a token whose holder may rely on the lock until `deadline`, on trio's clock."""
         return super().__new__(cls, number)
 
-    def __init__(self, number: int, deadline: float) -> None:  # noqa: ARG002 - for `__new__`
+    def __init__(self, number: int, deadline: float = inf) -> None:  # noqa: ARG002 - for `__new__`
         Leased.__init__(self, deadline)
 
     def __reduce__(self) -> tuple[type[int], tuple[int]]:
@@ -483,6 +483,26 @@ async def _hold(
         number, asked = await _acquire(one)
     finally:
         await one.stop_waiting()
+    async with _holding(one, number, asked) as token:
+        yield token
+
+
+@asynccontextmanager
+async def hold_acquired(
+    locks: TrioLock, name: str, number: int, lease: float, asked: float
+) -> AsyncIterator[Token]:
+    """Like `hold`, for a lock that another command has acquired, which was sent at `asked`."""
+    one = _LockReference(locks, name, "", lease)
+    fresh = await _refresh(one, number, asked)
+    if fresh is None:
+        raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")
+    async with _holding(one, number, fresh) as token:
+        yield token
+
+
+@asynccontextmanager
+async def _holding(one: _LockReference, number: int, asked: float) -> AsyncIterator[Token]:
+    """Renew a lease during the block, and release the lock after it."""
     token = Token(number, one.trusted_until(asked))
     until_the_end = trio.CancelScope(shield=True)
     try:

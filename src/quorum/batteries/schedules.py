@@ -1,191 +1,211 @@
 """The replicated state of scheduled jobs. `quorum.batteries.jobs` runs them.
 
-Each job has a lock, and only its holder may begin a run. The state says which due times are
-settled, and whether the last run has ended. So a new holder repeats a run that was interrupted,
-and no other.
+A worker claims one run, and gets the lock with the job's name for as long as that run takes. If a
+claim finds that lock free although the last run has not ended, that run was interrupted.
+
+The workers compute due times, because time zones and `cronsim` may differ between servers. But only
+the stored time counts, and the cluster decides whether it has come.
+
+All replicas must agree on the numbers here.
 """
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
-from typing import Final, Literal
+from datetime import UTC, datetime
+from typing import Final
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, frozen
 
 from quorum import NOW, Moment, command
-from quorum.batteries.clock_vote import TOLERANCE_SECONDS, ClockVote
-from quorum.batteries.lock import Locks, Token
+from quorum.batteries.job_records import JobRecord, JobStatus, RunStatus
+from quorum.batteries.schedules_0_4 import FormerSchedules
 
-PERIODS_MAX: Final = 16
-"""The number of settled periods that a job keeps apart. All replicas must agree on it."""
+ATTEMPTS_MAX: Final = 5
+"""A run fails when it was interrupted so often. A rollout can interrupt it once on each machine."""
 
-FORGET_SECONDS: Final = 30 * 24 * 3600.0
-"""A job that no copy has had for so long is deleted. All replicas must agree on this number."""
-
-
-@frozen
-class Run:
-    """The argument of a scheduled job."""
-
-    due: datetime
-    """The time for which the job runs, with the offset of the schedule's time zone. It is the same
-    in all attempts, so it serves as an idempotency key."""
-    token: Token
-    """The fencing token. It is higher in each further attempt."""
-    attempt: int
-    """1 at first. A higher number means that an earlier attempt may have done any part of the work,
-    or all of it, before its copy stopped."""
+AVOIDED_MAX: Final = 16
+"""The number of workers whose failures a job remembers."""
 
 
 @frozen
-class RunStatus:
-    """One run of a scheduled job. All times are in UTC."""
+class Claim:
+    """A worker's request for the next run of a job."""
 
-    due: datetime
-    attempt: int
-    """1 for the first run of this due time; higher if earlier ones were interrupted."""
+    worker: str
     copy: str
-    """The process that made the run, as `machine/process ID`."""
-    token: int
-    began: datetime
-    ended: datetime | None = None
-    outcome: Literal["running", "succeeded", "failed"] = "running"
-    """A run that was interrupted counts as running until it is repeated."""
-    error: str = ""
-    """The exception of a run that has failed."""
-
-
-@frozen
-class JobStatus:
-    """What `Schedules.jobs` tells of one job. All times are in UTC."""
-
-    schedule: str
-    next_due: datetime | None
-    """None if the last copy that had this job has stopped, for example because it was removed."""
-    last_run: RunStatus | None = None
-    last_success: datetime | None = None
-    """The end of the last run that has succeeded."""
-    successes: int = 0
-    failures: int = 0
+    """See `RunStatus.copy`."""
+    clock: float
+    """The worker's clock, in seconds since 1970."""
+    lease: float
+    revision: int
+    """The revision of the record from which the worker has computed the due times."""
+    due: datetime
+    """The stored due time, or the last one that was missed after it."""
+    next_due: datetime
 
 
 @define
-class JobRecord:
-    """What is stored for one job."""
+class Schedules(FormerSchedules):
+    """The replicated object for scheduled jobs. Pass it to `every`.
 
-    status: JobStatus
-    settled: list[tuple[datetime, datetime]] = field(factory=list)
-    """Sorted periods, including both ends, whose due times must not be begun any more.
-
-    The last due time alone would not do. If the only clock jumps a year ahead and is corrected, the
-    job would wait for a year. With periods, it goes on where it was before the jump.
+    Programs use `jobs`, `run_now` and `end_run`. The other methods are for `every`. It also serves
+    as `Locks` for `hold` and `leading`, with names that no job has.
     """
-    last_held: float = 0.0
-    """The cluster time at which the job's lock was last seen in use."""
-
-    def settled_until(self, now: datetime) -> datetime | None:
-        """Return the end of the last settled period that has begun by now."""
-        latest = now + timedelta(seconds=2 * TOLERANCE_SECONDS)  # clocks that agree differ so much
-        return max((last for first, last in self.settled if first <= latest), default=None)
-
-    def is_settled(self, due: datetime) -> bool:
-        """Return True if this due time must not be begun any more."""
-        return any(first <= due <= last for first, last in self.settled)
-
-    def settle(self, since: datetime, until: datetime) -> None:
-        """Add a period, and join those that overlap. If there are too many, join the oldest."""
-        periods: list[tuple[datetime, datetime]] = []
-        for first, last in sorted([*self.settled, (since, until)]):
-            if periods and first <= periods[-1][1]:
-                periods[-1] = periods[-1][0], max(periods[-1][1], last)
-            else:
-                periods.append((first, last))
-        if len(periods) > PERIODS_MAX:
-            periods[:2] = [(periods[0][0], periods[1][1])]
-        self.settled = periods
-
-
-@define
-class Schedules(Locks):
-    """The replicated object for any number of scheduled jobs. Pass it to `every`.
-
-    Read `Schedules.jobs` to see how the jobs fare. The other methods are for `every`.
-    """
-
-    records: dict[str, JobRecord] = field(factory=dict)
-    clocks: ClockVote = field(factory=ClockVote)
 
     def jobs(self) -> dict[str, JobStatus]:
         """Return the last run and the next due time of each job, by its name."""
-        return {
-            name: record.status if name in self.held else evolve(record.status, next_due=None)
-            for name, record in sorted(self.records.items())
-        }
+        statuses = {}
+        for name, record in sorted(self.records.items()):
+            has_worker = record.workers or name in self.held
+            statuses[name] = record.status if has_worker else evolve(record.status, next_due=None)
+        return statuses
+
+    @command
+    def run_now(self, name: str, due: datetime | None = None) -> None:
+        """Ask for one more run, which begins as soon as no other run of the job is under way.
+
+        Its `Run.due` is `due`, or else the time at which it begins. The schedule stays as it is.
+
+        Raises:
+            ValueError: no worker has such a job, an earlier request still waits, or `due` has no
+                time zone.
+
+        """
+        record = self._existing(name)
+        if not record.workers:
+            raise ValueError(f"no worker has the job {name!r}: start one, and ask again")
+        if record.is_requested:
+            raise ValueError(f"a run of {name!r} is already requested: wait until it has begun")
+        if due and due.tzinfo is None:
+            raise ValueError(f"the due time {due} has no time zone: add one, such as +00:00")
+        record.is_requested, record.requested_due = True, due.astimezone(UTC) if due else None
+        record.revision += 1
+
+    @command
+    def end_run(self, name: str, *, force: bool = False, at: Moment = NOW) -> bool:
+        """Cancel the job's run, and record it as failed. Return False if none is under way.
+
+        The next run waits until the function has returned. With `force`, it waits only until the
+        lease ends, and may then overlap with a thread that hangs.
+
+        Raises:
+            ValueError: there is no such job.
+
+        """
+        record = self._existing(name)
+        if run := record.unfinished_run:
+            now = datetime.fromtimestamp(at.time + self.clocks.offset, UTC)
+            self.complete(name, run.token, max(now, run.began), "an operator has ended the run")
+        if force and name in self.held:
+            self.held[name].token = at.index  # its holder cannot renew it
+        return run is not None or name in self.held
 
     def record(self, name: str) -> JobRecord | None:
         """Return all that is stored for a job; None if it is new."""
         return self.records.get(name)
 
+    def revisions(self) -> tuple[int, dict[str, tuple[int, bool]]]:
+        """Return the number of the vote, and for each job its revision and whether it is locked."""
+        jobs = {name: (record.revision, name in self.held) for name, record in self.records.items()}
+        return self.clocks.number, jobs
+
     @command
-    def plan(
-        self, name: str, token: int, schedule: str, after: datetime, next_due: datetime
+    def check_in(self, worker: str, clock: float, at: Moment = NOW) -> tuple[float | None, bool]:
+        """Report a clock. Return the result of `ClockVote.time_for`, and whether a vote is open."""
+        self.is_upgraded = True
+        self._forget_removed_jobs(at)
+        return self._time_for(worker, clock, at), bool(self.clocks.reported)
+
+    @command
+    def add_worker(self, name: str, worker: str, schedule: str, at: Moment = NOW) -> None:
+        """Record that a worker has this job."""
+        record = self.records.setdefault(name, JobRecord(JobStatus(schedule, None)))
+        record.workers[worker], record.last_held = schedule, at.time
+
+    @command
+    def remove_worker(self, name: str, worker: str) -> None:
+        """Record that a worker no longer has this job."""
+        if (record := self.records.get(name)) and record.workers.pop(worker, None):
+            record.revision += 1
+
+    @command
+    def set_next_due(
+        self, name: str, revision: int, schedule: str, due: datetime, now: datetime
     ) -> None:
-        """Store a job's schedule and its next due time, which is the first one after `after`."""
-        if self._holds(name, token):
-            record = self.records.setdefault(name, JobRecord(JobStatus(schedule, next_due)))
-            record.status = evolve(record.status, schedule=schedule, next_due=next_due)
-            record.settle(after, after)
+        """Store a schedule and its next due time, unless the record has changed meanwhile."""
+        if (record := self.records.get(name)) and record.revision == revision:
+            record.status = evolve(record.status, schedule=schedule, next_due=due)
+            record.planned_at = now
+            record.revision += 1
 
     @command
-    def begin(self, name: str, run: RunStatus, since: datetime, next_due: datetime) -> bool:
-        """Record that a run begins, and settle the time from `since` to its due time.
+    def claim(self, name: str, claim: Claim, at: Moment = NOW) -> tuple[RunStatus | None, float]:
+        """Begin the run that was interrupted, or else the requested one, or else the due one.
 
-        Return False if the run must not begin. It is harmless to repeat this command.
+        Return it, or None and the seconds for which the job stays locked. A run that was
+        interrupted too often is returned as failed.
         """
-        if not self._holds(name, run.token):
-            return False
-        record = self.records[name]
-        last = record.status.last_run
-        is_repetition = last is not None and (last.due, last.outcome) == (run.due, "running")
-        if record.is_settled(run.due) and not is_repetition:
-            return False
-        record.settle(since, run.due)
-        record.status = evolve(record.status, last_run=run, next_due=next_due)
-        return True
-
-    @command
-    def finish(self, name: str, run: RunStatus) -> None:
-        """Record the end of a run, also if its lock was lost, unless it is already repeated."""
-        record = self.records.get(name)
-        last = record.status.last_run if record else None
-        if not record or not last:
-            return
-        if (last.due, last.token, last.outcome) != (run.due, run.token, "running"):
-            return
-        status = evolve(record.status, last_run=run)
-        if run.outcome == "succeeded":
-            record.status = evolve(status, last_success=run.ended, successes=status.successes + 1)
+        seconds, record = self._time_for(claim.worker, claim.clock, at), self.records.get(name)
+        if seconds is None or not record or record.revision != claim.revision:
+            return None, 0.0
+        now, last = datetime.fromtimestamp(seconds, UTC), record.unfinished_run
+        is_due = claim.due <= now and not record.is_settled(claim.due)
+        if not (last or record.is_requested or is_due):
+            return None, 0.0
+        token, locked_for = self.acquire(name, claim.copy, claim.lease, at)
+        if locked_for:
+            self.release(name, token)  # there is a token just after a recovery
+            return None, locked_for
+        if last and last.attempt >= ATTEMPTS_MAX:
+            self.release(name, token)
+            error = f"{last.attempt} attempts were interrupted, as their workers stopped or died"
+            self.complete(name, last.token, now, error)
         else:
-            record.status = evolve(status, failures=status.failures + 1)
+            due, attempt = (last.due, last.attempt + 1) if last else (_take(record, claim, now), 1)
+            run = RunStatus(due, attempt, claim.copy, token, began=now)
+            record.status = evolve(record.status, last_run=run)
+            others = [each for each in record.avoided if each != claim.worker]
+            record.avoided = [*others, claim.worker][-AVOIDED_MAX:]
+            record.revision += 1
+        return record.status.last_run, 0.0
 
     @command
-    def ask_time(self, copy: str, clock: float, at: Moment = NOW) -> float | None:
-        """See `ClockVote.time_for`. Holders ask regularly, so this also deletes removed jobs."""
-        for name, record in list(self.records.items()):
-            if name in self.held:
-                record.last_held = at.time
-            elif at.time > record.last_held + FORGET_SECONDS:
-                del self.records[name]
-        return self.clocks.time_for(copy, clock, at.time)
+    def complete(self, name: str, token: int, ended: datetime, error: str) -> None:
+        """Record the end of a run, also if its lease was lost, unless it is already repeated."""
+        record = self.records.get(name)
+        if record and (run := record.unfinished_run) and run.token == token:
+            run = evolve(run, ended=ended, outcome="failed" if error else "succeeded", error=error)
+            record.end_run(run)
+            record.revision += 1
+            if not error:
+                record.avoided.pop()
 
-    @command
-    def report_clock(self, copy: str, clock: float, at: Moment = NOW) -> None:
-        """See `ClockVote.report`."""
-        self.clocks.report(copy, clock, at.time)
+    def _time_for(self, worker: str, clock: float, at: Moment) -> float | None:
+        """See `ClockVote.time_for`. A vote also shows which workers have died."""
+        self.clocks.repeat_if_outdated(worker, clock, at.time)
+        former_result = self.clocks.counted
+        seconds = self.clocks.time_for(worker, clock, at.time)
+        if self.clocks.counted is not former_result:
+            for name, record in self.records.items():
+                for silent in record.workers.keys() - self.clocks.counted.keys():
+                    self.remove_worker(name, silent)
+        return seconds
 
-    def vote_number(self) -> int:
-        """See `ClockVote.number`."""
-        return self.clocks.number
+    def _existing(self, name: str) -> JobRecord:
+        if name not in self.records:
+            raise ValueError(f"there is no job {name!r}: choose one of {sorted(self.records)}")
+        return self.records[name]
 
-    def _holds(self, name: str, token: int) -> bool:
-        return name in self.held and self.held[name].token == token
+
+def _take(record: JobRecord, claim: Claim, now: datetime) -> datetime:
+    """Return the due time for a new run, and make sure that no other claim gets it."""
+    if record.is_requested:
+        record.is_requested = False
+        return record.requested_due or now
+    ends = [last for _, last in record.settled if last < claim.due]
+    has_skipped = claim.due != record.status.next_due
+    record.settle(ends[-1] if ends and not has_skipped else claim.due, claim.due)
+    schedule = record.workers[claim.worker]
+    record.status = evolve(record.status, schedule=schedule, next_due=claim.next_due)
+    record.planned_at = now
+    return claim.due

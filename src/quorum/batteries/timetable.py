@@ -45,6 +45,15 @@ class Timetable(ABC):
             due = following
         return due
 
+    def following(self, due: datetime) -> datetime:
+        """Return the due time that follows one which another machine may have computed.
+
+        With other rules for the time zone, its 04:00 may be our 03:00. It stands for the nearest of
+        our own times, or else the job would run again an hour later.
+        """
+        before, after = self.last_until(due), self.first_after(due)
+        return self.first_after(after) if after - due < due - before else after
+
     def local(self, due: datetime) -> datetime:
         """Return a due time with the offset that the schedule's time zone has then.
 

@@ -16,7 +16,7 @@ COMMANDS: Final = {
     "bench": (bench, "measure the rate and the latency of a replicated class"),
     "status": (status, "show the members, the leader, their releases and their readiness"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
-    "jobs": (jobs, "show the last and the next run of each scheduled job"),
+    "jobs": (jobs, "show the scheduled jobs, run one now, or end a run"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "inspect": (inspect, "describe a data directory"),
     "replace": (replace, "set a damaged data directory aside"),

@@ -1,7 +1,9 @@
-"""Show the last run and the next due time of each scheduled job, in UTC.
+"""Show the scheduled jobs, run one now, or end a run.
 
     quorum jobs 10.0.0.1:7000,10.0.0.2:7000
     quorum jobs 10.0.0.1:7000 --field schedules
+    quorum jobs 10.0.0.1:7000 --run nightly.send_invoices
+    quorum jobs 10.0.0.1:7000 --end nightly.send_invoices
 
 The exit status is 0 on success, 1 if the request failed, and 2 for invalid arguments.
 """
@@ -15,7 +17,8 @@ from operator import attrgetter
 
 import trio
 
-from quorum.batteries.schedules import JobStatus, Schedules
+from quorum.batteries.job_records import JobStatus
+from quorum.batteries.schedules import Schedules
 from quorum.cli.options import add_servers, tls_of
 from quorum.errors import QuorumError
 from quorum.remote.client import TIMEOUT, connect
@@ -26,26 +29,47 @@ def add_arguments(parser: ArgumentParser) -> None:
     add_servers(parser)
     parser.add_argument("--field", help="the field of your class that has the `Schedules`")
     parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
+    action = parser.add_mutually_exclusive_group()
+    action.add_argument("--run", metavar="JOB", help="run this job now")
+    action.add_argument("--end", metavar="JOB", help="cancel the run of this job")
+    parser.add_argument(
+        "--due",
+        type=datetime.fromisoformat,
+        help="with --run: the time for which it runs, such as 2027-01-12T03:00Z",
+    )
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="with --end: let other workers go on even if the run's thread does not return",
+    )
 
 
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        jobs = trio.run(_read_jobs, options)
-    except (QuorumError, TypeError) as error:
+        answer = trio.run(_ask, options)
+    except (QuorumError, TypeError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
-        if "has no method" in str(error):
+        if "has no method" in str(error) or "has no command" in str(error):
             sys.stderr.write("Say with --field which field of your class has the `Schedules`.\n")
         return 1
-    sys.stdout.write("".join(map(_describe, jobs, jobs.values())) or "There are no jobs.\n")
+    sys.stdout.write(answer)
     return 0
 
 
-async def _read_jobs(options: Namespace) -> dict[str, JobStatus]:
+async def _ask(options: Namespace) -> str:
     tls = tls_of(options)
     async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
         schedules = client.part(attrgetter(options.field)) if options.field else client
-        return await schedules.read(Schedules.jobs)
+        if options.run:
+            await schedules.do(Schedules.run_now, options.run, options.due)
+            return f"{options.run} runs now, or after the run that is under way.\n"
+        if options.end:
+            if await schedules.do(Schedules.end_run, options.end, force=options.force):
+                return f"The run of {options.end} is cancelled, and counts as failed.\n"
+            return f"{options.end} is not running.\n"
+        jobs = await schedules.read(Schedules.jobs)
+        return "".join(map(_describe, jobs, jobs.values())) or "There are no jobs.\n"
 
 
 def _describe(name: str, job: JobStatus) -> str:

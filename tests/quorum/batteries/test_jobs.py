@@ -5,9 +5,9 @@ import queue
 import subprocess
 import sys
 from collections import defaultdict
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from types import SimpleNamespace
 
 import pytest
@@ -17,9 +17,10 @@ from prometheus_client import CollectorRegistry
 
 from quorum import Members, MemoryNetwork, MemoryStorage, Moment, TcpLinks, aio, blocking
 from quorum import open_replica as open_in_trio
-from quorum.batteries import RunStatus, Schedules, every, jobs
+from quorum.batteries import Run, RunStatus, Schedules, every, job_worker
 from quorum.batteries.clock_vote import ClockVote
-from quorum.batteries.schedules import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
+from quorum.batteries.job_records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
+from quorum.batteries.schedules import ATTEMPTS_MAX, Claim
 from quorum.cli.app import main
 from quorum.config import Config
 from quorum.metrics import exported_jobs
@@ -37,7 +38,7 @@ def errors(monkeypatch):
     """The seconds by which each machine's clock is ahead. A right one begins at `START`."""
     errors = defaultdict(float)
     clock = lambda: START.timestamp() + trio.current_time() + errors[machine.get()]
-    monkeypatch.setattr(jobs, "time", SimpleNamespace(time=clock))
+    monkeypatch.setattr(job_worker, "time", SimpleNamespace(time=clock))
     return errors
 
 
@@ -154,21 +155,214 @@ async def test_a_function_that_is_scheduled_twice_gets_a_warning(autojump_clock,
     assert 1 == [one.event for one in caplog.records].count("scheduled_twice")
 
 
-def test_only_the_holder_begins_a_run_and_only_once():
-    """A command may arrive late, after the lock has moved on or the run has ended."""
-    state, due = Schedules(), START + timedelta(seconds=10)
-    old, _ = state.acquire("sweep", "ann", 15.0, Moment(1, 0.0))
-    state.plan("sweep", old, "every 0:00:10", START, due)
-    new, _ = state.acquire("sweep", "bob", 15.0, Moment(2, 20.0))
-    run = RunStatus(due, attempt=1, copy="bob", token=new, began=due)
+def claim(state, worker, second, due):
+    """Claim at this second after `START`, for a job that is due every ten seconds."""
+    at, due = Moment(100 + second, second), START + timedelta(seconds=due)
+    clock, next_due = START.timestamp() + second, due + timedelta(seconds=10)
+    state.check_in(worker, clock, at)
+    state.add_worker("sweep", worker, "every 0:00:10", at)
+    request = Claim(worker, worker, clock, 15.0, state.record("sweep").revision, due, next_due)
+    return state.claim("sweep", request, at)[0]
 
-    assert not state.begin("sweep", evolve(run, token=old), START, due)
-    assert state.begin("sweep", run, START, due)
-    state.finish("sweep", evolve(run, token=old, outcome="failed"))
+
+def test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once():
+    """A command may arrive late, after the lease has moved on or the run has ended."""
+    state = Schedules()
+    assert claim(state, "ann/1", 9, due=10) is None
+    old = claim(state, "ann/1", 10, due=10)
+    assert claim(state, "bob/1", 20, due=20) is None
+    new = claim(state, "bob/1", 26, due=20)
+    assert (old.due, 2) == (new.due, new.attempt)
+
+    state.complete("sweep", old.token, START, "too late")
     for _ in range(2):
-        state.finish("sweep", evolve(run, outcome="succeeded"))
-    assert not state.begin("sweep", run, START, due)
+        state.complete("sweep", new.token, START, "")
+    assert claim(state, "ann/1", 50, due=10) is None
     assert (1, 0) == (state.jobs()["sweep"].successes, state.jobs()["sweep"].failures)
+
+
+def test_a_worker_of_0_4_finishes_its_run_and_is_then_told_to_upgrade():
+    """Its run is neither overlapped nor repeated."""
+    state, due = Schedules(), START + timedelta(seconds=10)
+    token, _ = state.acquire("sweep", "old/1", 15.0, Moment(1, 5.0))
+    state.plan("sweep", token, "every 0:00:10", START, due)
+    run = RunStatus(due, attempt=1, copy="old/1", token=token, began=due)
+    assert state.begin("sweep", run, START, due + timedelta(seconds=10))
+
+    assert claim(state, "new/1", 11, due=20) is None
+    state.finish("sweep", evolve(run, outcome="succeeded"))
+    with pytest.raises(RuntimeError, match="upgrade it"):
+        state.ask_time("old/1", 0.0)
+    state.release("sweep", token)
+
+    assert claim(state, "new/1", 12, due=10) is None
+    assert token < claim(state, "new/1", 20, due=20).token
+    assert 1 == state.jobs()["sweep"].successes
+
+
+def events(caplog):
+    return [one.event for one in caplog.records]
+
+
+async def status_of(schedules):
+    (status,) = (await schedules.read(Schedules.jobs)).values()
+    return status
+
+
+async def test_a_run_that_is_interrupted_again_and_again_fails(autojump_clock, schedules, caplog):
+    """It outlasts each of its workers. The schedule then goes on."""
+    job = Job(60)
+    for attempt in range(ATTEMPTS_MAX):
+        await run_until(51 + 7 * attempt, schedules, 50, job)
+    await run_until(95, schedules, 50, job)
+    status = await status_of(schedules)
+    await run_until(101, schedules, 50, job)
+
+    assert [50] * ATTEMPTS_MAX + [100] == job.due
+    assert (1, "failed") == (status.failures, status.last_run.outcome)
+    assert ATTEMPTS_MAX == events(caplog).count("run_interrupted")
+    assert 1 == events(caplog).count("run_failed")
+
+
+async def test_a_hung_run_is_logged_exported_and_ended_by_its_timeout(
+    autojump_clock, schedules, caplog
+):
+    """It is not repeated."""
+    job, registry = Job(YEAR), CollectorRegistry()
+    async with (
+        every(schedules, 10, job.run, name="sweep", timeout=15),
+        exported_jobs(schedules, registry),
+    ):
+        await trio.sleep_until(22)
+        assert "run_overdue" in events(caplog)
+        assert registry.get_sample_value(
+            "quorum_job_running_since_timestamp_seconds", {"name": "sweep"}
+        )
+        job.seconds = 0
+        await trio.sleep_until(31)
+
+    assert [10, 20, 30] == job.due
+    assert 1 == (await status_of(schedules)).failures == events(caplog).count("run_failed")
+
+
+async def test_an_operator_runs_a_job_and_ends_a_run(autojump_clock, schedules):
+    """A second request waits for the first run, and the schedule stays as it is."""
+    job = Job(YEAR)
+    async with every(schedules, 30, job.run, name="sweep"):
+        await trio.sleep_until(10)
+        assert not await schedules.do(Schedules.end_run, "sweep")
+        await schedules.do(Schedules.run_now, "sweep")
+        await trio.sleep_until(12)
+        await schedules.do(Schedules.run_now, "sweep", START)
+        with pytest.raises(ValueError, match="already requested"):
+            await schedules.do(Schedules.run_now, "sweep")
+        job.seconds = 0
+        assert await schedules.do(Schedules.end_run, "sweep")
+        await trio.sleep_until(31)
+
+    assert pytest.approx([10, 0, 30], abs=0.5) == job.due
+    assert 1 == (await status_of(schedules)).failures
+
+
+async def test_a_run_that_ignores_its_end_blocks_the_job_until_it_is_forced(
+    autojump_clock, schedules
+):
+    """The shield stands for a thread that hangs. The failure shows before it returns."""
+    other = Job()
+
+    async def hang(_run):
+        with trio.CancelScope(shield=True):
+            await trio.sleep_until(70)
+
+    async with every(schedules, 10, hang, name="sweep", timeout=2):
+        await trio.sleep_until(11)
+        async with every(schedules, 10, other.run, name="sweep"):
+            await trio.sleep_until(45)
+            assert ([], 1) == (other.due, (await status_of(schedules)).failures)
+            await schedules.do(Schedules.end_run, "sweep", force=True)
+            await trio.sleep_until(65)
+            assert other.due
+
+
+async def test_all_runs_of_a_stopping_worker_get_their_time_at_once(autojump_clock, schedules):
+    """With 20 seconds each, one after the other, the outer runs would finish too."""
+    async with AsyncExitStack() as blocks:
+        for name, seconds in {"a": 30, "b": 15, "c": 30, "d": 30}.items():
+            await blocks.enter_async_context(
+                every(schedules, 40, Job(seconds).run, name=name, grace=20)
+            )
+        await trio.sleep_until(41)
+
+    statuses = await schedules.read(Schedules.jobs)
+    assert [0, 1, 0, 0] == [each.successes for each in statuses.values()]
+
+
+async def test_idle_jobs_write_nothing(autojump_clock, schedules):
+    """What remains are the entries that keep the cluster's time."""
+
+    async def entries_in_a_minute():
+        await trio.sleep(15)
+        before = schedules.server.applied_index
+        await trio.sleep(60)
+        return schedules.server.applied_index - before
+
+    without_jobs = await entries_in_a_minute()
+    async with AsyncExitStack() as blocks:
+        for name in "abcde":
+            await blocks.enter_async_context(every(schedules, "@yearly", Job().run, name=name))
+        assert await entries_in_a_minute() <= without_jobs + 1
+
+
+@pytest.mark.parametrize("seconds", [-20, 20])
+async def test_the_stored_time_holds_for_a_worker_with_other_zone_rules(
+    autojump_clock, schedules, seconds
+):
+    """Both know the zone by one name. The second does not run again at its own time for that day."""
+    job = Job()
+    for offset, end in ((0, 10), (seconds, 90)):
+        zone = timezone(timedelta(seconds=offset), "Mars")
+        async with every(schedules, "1 0 * * *", job.run, timezone=zone):
+            await trio.sleep_until(end)
+
+    assert [60] == job.due
+
+
+async def test_the_schedule_of_the_newest_worker_applies(autojump_clock, schedules):
+    """When that release is rolled back, the old schedule returns."""
+    job = Job()
+    async with every(schedules, 10, job.run):
+        await trio.sleep_until(11)
+        await run_until(29, schedules, 7, job)
+        await trio.sleep_until(41)
+
+    assert [10, 14, 21, 28, 30, 40] == job.due
+
+
+def test_a_unit_test_can_make_a_run():
+    """It needs neither trio nor a server."""
+    run = Run(START)
+    run.token.wait(0)
+    assert (1, 1) == (run.token, run.attempt)
+
+
+def test_cloned_machines_count_separately(monkeypatch):
+    """They have the same name and process ID. The clone with the wrong clock has most workers."""
+    vote, replica = ClockVote(), SimpleNamespace(server=SimpleNamespace(id="box"))
+    for boot, clock in [("a", 30)] * 3 + [("b", 0), ("c", 0)]:
+        monkeypatch.setattr(job_worker, "_machine_id", lambda boot=boot: boot)
+        worker = job_worker.Worker(replica).id
+        (vote.report if vote.number else vote.time_for)(worker, clock, 0)
+
+    assert 10 == vote.time_for(worker, 10, 10)
+
+
+def test_a_vote_from_before_an_outage_does_not_overrule_new_workers():
+    """The power failed while that vote was open."""
+    state = Schedules()
+    state.check_in("ann/1", 0.0, Moment(1, 0.0))
+    state.check_in("ann/2", 3610.0, Moment(2, 10.0))
+
+    assert (3620.0, False) == state.check_in("ann/2", 3620.0, Moment(3, 20.0))
 
 
 def test_a_lambda_needs_a_name():
@@ -196,6 +390,33 @@ async def three_copies(schedule, job):
         nursery.cancel_scope.cancel()
 
 
+async def test_a_job_leaves_broken_machines(autojump_clock, errors):
+    """The first two machines that get a run fail every run."""
+    machines = []
+
+    async def run(_run):
+        machines.append(machine.get())
+        if machine.get() in machines[:2]:
+            raise OSError("the database is down")
+
+    async with three_copies(2, SimpleNamespace(run=run)):
+        await trio.sleep_until(30)
+
+    assert 3 == len(set(machines[:3]))
+    assert {machines[2]} == set(machines[3:])
+
+
+async def test_clocks_in_1970_have_no_vote(autojump_clock, errors, caplog):
+    """Two of three machines have booted without the time."""
+    job = Job()
+    async with three_copies(10, job) as cluster:
+        errors.update(dict.fromkeys(list(cluster.replicas)[:2], -START.timestamp()))
+        await trio.sleep_until(25)
+
+    assert [10, 20] == job.due
+    assert 2 == events(caplog).count("clock_not_set")
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("error", [YEAR, -YEAR])
 async def test_the_others_outvote_the_clock_of_the_copy_that_runs_the_job(
@@ -219,9 +440,9 @@ async def test_a_job_goes_on_when_the_only_clock_returns_from_the_future(
     """There is no other clock to outvote it, so the job has run for a time in the next year."""
     job = Job()
     async with every(schedules, 10, job.run):
-        await trio.sleep_until(15)
+        await trio.sleep_until(18)
         errors["ann"] = YEAR
-        await trio.sleep_until(25)
+        await trio.sleep_until(28)
         errors.clear()
         await trio.sleep_until(45)
 
@@ -261,7 +482,7 @@ def test_the_state_of_jobs_stays_small():
     assert all(map(record.is_settled, times))
 
     schedules = Schedules(records={"removed": record})
-    schedules.ask_time("ann/1", 0.0, Moment(1, FORGET_SECONDS + 1))
+    schedules.check_in("ann/1", 0.0, Moment(1, FORGET_SECONDS + 1))
     assert {} == schedules.jobs()
 
 
@@ -337,9 +558,8 @@ def test_an_asyncio_run_whose_task_is_cancelled_is_repeated():
     assert (first.due, 2, 1) == (second.due, second.attempt, third.attempt)
 
 
-def test_a_thread_is_woken_at_the_end_and_its_run_is_repeated(monkeypatch):
+def test_a_thread_is_woken_at_the_end_and_its_run_is_repeated():
     """The run has not finished in its time."""
-    monkeypatch.setattr(jobs, "STOP_SECONDS", 0.01)
     runs = queue.Queue()
 
     def job(run):
@@ -347,9 +567,9 @@ def test_a_thread_is_woken_at_the_end_and_its_run_is_repeated(monkeypatch):
         run.token.wait()
 
     with blocking.open_replica("ann", Schedules(), **alone()) as schedules:
-        with every(schedules, 0.05, job):
+        with every(schedules, 0.05, job, grace=0.01):
             first = runs.get(timeout=60)
-        with every(schedules, 0.05, job):
+        with every(schedules, 0.05, job, grace=0.01):
             second = runs.get(timeout=60)
 
     assert (first.due, 2) == (second.due, second.attempt)
@@ -414,3 +634,26 @@ def test_the_command_shows_the_last_run_and_the_next_due_time(capsys):
 
         assert 1 == main(["jobs", links.address, "--timeout", "2"])
         assert "--field" in capsys.readouterr().err
+
+
+def test_the_command_runs_a_job_and_ends_the_run(capsys):
+    """The job's thread is woken."""
+    links, runs = TcpLinks("ann", "test", listen=("127.0.0.1", 0)), queue.Queue()
+
+    def job(run):
+        runs.put(run)
+        run.token.wait()
+
+    with (
+        blocking.open_replica("ann", Schedules(), **alone(links)) as schedules,
+        every(schedules, "0 4 29 2 *", job, name="sweep"),
+    ):
+        next(filter(None, schedules.watch(Schedules.jobs)))
+        assert 0 == main(["jobs", links.address, "--run", "sweep", "--due", "2027-01-01T00:00Z"])
+        assert START == runs.get(timeout=60).due
+        assert 0 == main(["jobs", links.address, "--end", "sweep"])
+        next(filter(None, schedules.watch(Schedules.is_free, "sweep")))
+        assert "operator" in schedules.read(Schedules.jobs)["sweep"].last_run.error
+
+        assert 1 == main(["jobs", links.address, "--run", "swep"])
+        assert "choose one of ['sweep']" in capsys.readouterr().err
