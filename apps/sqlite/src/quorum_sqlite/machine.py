@@ -65,6 +65,8 @@ class State:
     wanted: dict[int, bytes] = field(factory=dict)
     """Pages that are damaged at some server, each with the ID of a state since which it has not
     changed. So a late repair is ignored, but writes to other pages cannot hold a repair up."""
+    schedules: bytes = b""
+    """`quorum_sqlite.schedules` fills this before the state is saved."""
 
 
 class PageMachine(StateMachine, OnDisk):
@@ -194,7 +196,10 @@ class PageMachine(StateMachine, OnDisk):
 
     def _header(self, **more: Any) -> bytes:
         """Return the state and the numbers of the staged pages, padded to whole pages."""
-        data = cbor2.dumps({"state": asdict(self.state), "staged": list(self._staged), **more})
+        state = asdict(self.state)
+        if not self.state.schedules:
+            del state["schedules"]  # so the digests of 0.4 still match
+        data = cbor2.dumps({"state": state, "staged": list(self._staged), **more})
         data = MAGIC + len(data).to_bytes(8) + data
         return data + bytes(-len(data) % PAGE)
 

@@ -19,8 +19,8 @@ from attrs import evolve
 
 import quorum
 from quorum.settings import Settings
-from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.protocol import SOCKET_NAME
+from quorum_sqlite.schedules import PagesAndSchedules
 from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.writer import Writer
 from quorumkit.nursery import background_tasks
@@ -40,12 +40,13 @@ async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterato
     _check_directory(settings.directory)
     settings = evolve(settings, raft=evolve(settings.raft, forward=True))
     election_timeout = settings.raft.election_timeout
-    machine, parts = PageMachine(), settings.parts(await_founders=True)
+    machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)
     async with (
         quorum.open_server(settings.name, machine, timeout=4 * election_timeout, **parts) as server,
         background_tasks() as nursery,
     ):
-        quorum.accept_clients(server, parts["links"])
+        quorum.accept_clients(server, parts["links"], machine.schedules)
+        nursery.start_soon(machine.activate_releases, server)
         writer = Writer(
             machine, settings.name, silence_timeout=2 * election_timeout, idle_timeout=idle_timeout
         )

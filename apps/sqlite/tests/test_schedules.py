@@ -1,0 +1,58 @@
+"""The servers of a database also keep its application's jobs and locks."""
+
+from __future__ import annotations
+
+import queue
+import shutil
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from apps.sqlite.tests.cluster import PATIENCE, Cluster
+from quorum.batteries import Schedules, every, hold
+from quorum.blocking import connect
+from quorum.cli.app import main as quorum_command
+
+pytestmark = pytest.mark.long
+
+
+def run_job(cluster: Cluster) -> int:
+    """Let a job write some rows. Check that the history counts all rows, and return that count."""
+    name, runs = cluster.names[0], queue.Queue[None]()
+
+    def job(run):
+        with closing(sqlite3.connect(cluster.path(name), timeout=PATIENCE)) as db, db:
+            db.execute("CREATE TABLE IF NOT EXISTS runs (due UNIQUE, token)")
+            db.execute("INSERT INTO runs VALUES (?, ?)", (str(run.due), run.token))
+        runs.put(None)
+
+    with connect(map(cluster.address, cluster.names), timeout=PATIENCE) as schedules:
+        with every(schedules, 0.5, job, name="job", grace=PATIENCE):
+            runs.get(timeout=PATIENCE)
+        status = schedules.read(Schedules.jobs)["job"]
+        with hold(schedules, name="audit") as token, closing(cluster.connect(name)) as db:
+            tokens = [each for (each,) in db.execute("SELECT token FROM runs ORDER BY due")]
+    assert (len(tokens), 0) == (status.successes, status.failures)
+    assert sorted({*tokens, token}) == [*tokens, token]
+    return len(tokens)
+
+
+def test_jobs_and_rows_agree_after_a_crash_and_after_a_restore(tmp_path):
+    """One backup has both. The crash finds some runs in a snapshot, and some only in the log."""
+    backup = str(tmp_path / "backup")
+    with Cluster(tmp_path) as cluster:
+        saved = run_job(cluster)
+        assert quorum_command(["backup", "save", cluster.address("ann"), backup]) == 0
+        before_crash = run_job(cluster)
+        for name in cluster.names:
+            cluster.kill(name)
+        cluster.start(*cluster.names)
+        assert before_crash < run_job(cluster)
+        cluster.assert_equal()
+
+    shutil.rmtree(cluster.path("ann"))
+    place = [str(cluster.path("ann")), "--name", "ann", "--cluster", "sqlite"]
+    assert quorum_command(["backup", "restore", backup, *place]) == 0
+    with Cluster(tmp_path, ["ann"]) as cluster:
+        assert saved < run_job(cluster)
