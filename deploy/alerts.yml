@@ -32,10 +32,14 @@ groups:
         expr: time() - max by (job, name) (quorum_job_next_due_timestamp_seconds) > 300
         annotations:
           summary: "{{ $labels.name }} is five minutes overdue: its last run hangs, or the cluster is down"
+      - alert: JobRunsLong
+        expr: time() - max by (job, name) (quorum_job_running_since_timestamp_seconds) > 3600
+        annotations:
+          summary: "{{ $labels.name }} has been running for an hour; if it hangs, use `quorum jobs --end`"
       - alert: JobFailed
         expr: max by (job, name, copy) (quorum_job_last_run_timestamp_seconds{outcome="failed"})
         annotations:
-          summary: "the last run of {{ $labels.name }} has failed; the log of {{ $labels.copy }} has the traceback"
+          summary: "the last run of {{ $labels.name }} has failed on {{ $labels.copy }}; `quorum jobs` shows why"
   - name: catalog
     rules:
       - alert: ChecksCritical

@@ -120,9 +120,11 @@ def missed_times_cause_a_storm(patch):
 @broken(Named(JOBS + "test_a_restart_skips_and_repeats_nothing"))
 def stop_interrupts_a_short_run(patch):
     """Cancels a run at once when its copy stops, so that each rollout repeats runs."""
-    patch.setattr(
-        job_scheduler.Scheduler, "stop", lambda _scheduler, _since: trio.lowlevel.checkpoint()
-    )
+
+    async def sabotaged(_scheduler, _since):
+        pass
+
+    patch.setattr(job_scheduler.Scheduler, "stop", sabotaged)
 
 
 CLAIMS = Named(JOBS + "test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once")

@@ -50,8 +50,10 @@ LIMITS = {
     lock: "PLACE_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS EXPIRY_MARGIN",
     clock_vote: "TOLERANCE_SECONDS VOTE_SECONDS VOTE_SECONDS_MAX ROUTINE_SECONDS",
     job_records: "TOLERANCE_SECONDS",
-    job_scheduler: "CATCH_UP_SECONDS HEAD_START_SECONDS STAGGER_SECONDS RETRY_SECONDS RELEASE_SECONDS",
-    job_worker: "CHECK_IN_SECONDS POLL_SECONDS JUMP_SECONDS RETRY_SECONDS VOTE_SECONDS ROUTINE_SECONDS",
+    job_scheduler: "CATCH_UP_SECONDS HEAD_START_SECONDS STAGGER_SECONDS RETRY_SECONDS "
+    "RELEASE_SECONDS",
+    job_worker: "CHECK_IN_SECONDS POLL_SECONDS JUMP_SECONDS RETRY_SECONDS VOTE_SECONDS "
+    "ROUTINE_SECONDS",
     jobs: "SHUTDOWN_GAP_SECONDS",
 }
 HOUR, DAY = 3600, 24 * 3600
@@ -317,7 +319,7 @@ def check(world: World, name: str) -> None:
         assert attempt.due in following, "a run is for a time of its schedule"
         assert attempt.began >= attempt.due - 1, "no run is early"
         decided = attempt.began - LEASE  # at the earliest, if the network has held the run up
-        if decided - attempt.due > jobs.CATCH_UP_SECONDS and attempt.run.attempt == 1:
+        if decided - attempt.due > job_scheduler.CATCH_UP_SECONDS and attempt.run.attempt == 1:
             assert following[attempt.due] > decided, "missed times lead to one run"
     for earlier, later in pairwise(attempts):
         is_fenced = earlier.was_frozen and not earlier.is_complete

@@ -120,8 +120,9 @@ class Scheduler:
         """Return the seconds for which this worker leaves a run to the others."""
         own, last = self.worker.id, record.status.last_run
         rank = record.rank(own)
-        if last and last.copy == self.worker.copy and own not in record.avoided:
-            rank = 0  # it has just succeeded, and the preferred workers may be dead
+        has_just_succeeded = last and (last.copy, last.outcome) == (self.worker.copy, "succeeded")
+        if has_just_succeeded and own not in record.avoided:
+            rank = 0  # the preferred workers may be dead
         if self.is_shutting_down:
             rank += 1
         first = crc32(f"{self.name} {record.revision}".encode())  # spreads runs over the workers

@@ -317,7 +317,7 @@ async def test_idle_jobs_write_nothing(autojump_clock, schedules):
 async def test_the_stored_time_holds_for_a_worker_with_other_zone_rules(
     autojump_clock, schedules, seconds
 ):
-    """Both know the zone by one name. The second does not run again at its own time for that day."""
+    """Both know the zone by one name. The second does not run again at its own time of day."""
     job = Job()
     for offset, end in ((0, 10), (seconds, 90)):
         zone = timezone(timedelta(seconds=offset), "Mars")
@@ -332,10 +332,10 @@ async def test_the_schedule_of_the_newest_worker_applies(autojump_clock, schedul
     job = Job()
     async with every(schedules, 10, job.run):
         await trio.sleep_until(11)
-        await run_until(29, schedules, 7, job)
+        await run_until(29, schedules, 9, job)
         await trio.sleep_until(41)
 
-    assert [10, 14, 21, 28, 30, 40] == job.due
+    assert [10, 18, 27, 30, 40] == job.due
 
 
 def test_a_unit_test_can_make_a_run():
