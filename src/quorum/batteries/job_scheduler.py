@@ -169,22 +169,27 @@ class Scheduler:
 
     async def _run(self, run: RunStatus, asked: float) -> None:
         """Make an attempt. If it is cancelled, it keeps the lease until the job has returned."""
-        began, attempt = trio.current_time(), trio.CancelScope()
         lease = hold_acquired(self._schedules, self.name, run.token, self._settings.lease, asked)
         async with background_tasks() as nursery:
             nursery.start_soon(self._warn_at_next_due_time, run)
             try:
-                with attempt:
+                with trio.CancelScope() as attempt:
                     async with lease as token:
-                        async with background_tasks() as limits:
-                            limits.start_soon(self._end_at_timeout, run, began, attempt)
-                            limits.start_soon(
-                                self.worker.repeat, partial(self._end_if_told, run, attempt)
-                            )
-                            error = await self._call_job(run, token)
-                        await self._complete(run, began, error)
+                        await self._supervise(run, token, attempt)
             except LeaseLost as lost:
                 log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+
+    async def _supervise(self, run: RunStatus, token: Token, attempt: trio.CancelScope) -> None:
+        """Call the job, and record its end. Its timeout and an operator can cancel the attempt."""
+        began, error = trio.current_time(), None
+        try:
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._end_at_timeout, run, began, attempt)
+                nursery.start_soon(self.worker.repeat, partial(self._end_if_told, run, attempt))
+                error = await self._call_job(run, token)
+        finally:  # a thread may finish its work although its worker is stopping
+            if error is not None and not attempt.cancel_called:
+                await self._complete(run, began, error)
 
     async def _call_job(self, run: RunStatus, token: Token) -> str:
         """Return the job's error, or an empty text. Raise if it was interrupted."""
@@ -201,9 +206,10 @@ class Scheduler:
         return ""
 
     async def _warn_at_next_due_time(self, run: RunStatus) -> None:
-        # A run that catches up may begin just before a due time, so it gets a whole interval.
-        next_due = self._timetable.following(run.due)
-        await trio.sleep((next_due - run.due).total_seconds())
+        next_due = self._timetable.first_after(run.began)
+        interval = (self._timetable.first_after(next_due) - next_due).total_seconds()
+        least = min(interval, CATCH_UP_SECONDS)  # a late run may begin just before a due time
+        await trio.sleep(max((next_due - run.began).total_seconds(), least))
         text = (
             "the job %(job)s is due again, but still runs for %(due)s. If it hangs, end it with "
             "`quorum jobs --end`, and give it a `timeout`"

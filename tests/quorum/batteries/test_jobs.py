@@ -297,6 +297,20 @@ async def test_all_runs_of_a_stopping_worker_get_their_time_at_once(autojump_clo
     assert [0, 1, 0, 0] == [each.successes for each in statuses.values()]
 
 
+async def test_a_run_that_finishes_after_its_grace_period_is_not_repeated(
+    autojump_clock, schedules
+):
+    """The shield stands for a thread that never checks its token."""
+
+    async def job(_run):
+        with trio.CancelScope(shield=True):
+            await trio.sleep(8)
+
+    await run_until(11, schedules, 10, SimpleNamespace(run=job))
+
+    assert 1 == (await status_of(schedules)).successes
+
+
 async def test_idle_jobs_write_nothing(autojump_clock, schedules):
     """What remains are the entries that keep the cluster's time."""
 
