@@ -105,13 +105,13 @@ def job_trusts_its_own_clock(patch):
     patch.setattr(clock_vote.ClockVote, "time_for", lambda _vote, _copy, clock, _time: clock)
 
 
-@broken(MONTH)
+@broken(Named(JOBS + "test_a_run_that_is_interrupted_is_repeated_and_can_tell"))
 def interrupted_run_is_forgotten(patch):
     """Takes each run for ended, so that a successor does not repeat it."""
     patch.setattr(job_records.JobRecord, "unfinished_run", None)
 
 
-@broken(MONTH)
+@broken(Named(JOBS + "test_the_times_that_an_outage_has_missed_lead_to_one_run"))
 def missed_times_cause_a_storm(patch):
     """Runs a job for each due time that an outage has missed."""
     patch.setattr(job_scheduler, "CATCH_UP_SECONDS", float("inf"))

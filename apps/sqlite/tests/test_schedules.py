@@ -51,8 +51,9 @@ def test_jobs_and_rows_agree_after_a_crash_and_after_a_restore(tmp_path):
         assert before_crash < run_job(cluster)
         cluster.assert_equal()
 
-    shutil.rmtree(cluster.path("ann"))
-    place = [str(cluster.path("ann")), "--name", "ann", "--cluster", "sqlite"]
+    directory = next(each.parent for each in tmp_path.glob("ann/**/state"))
+    shutil.rmtree(directory)
+    place = [str(directory), "--name", "ann", "--cluster", "sqlite"]
     assert quorum_command(["backup", "restore", backup, *place]) == 0
     with Cluster(tmp_path, ["ann"]) as cluster:
         assert saved < run_job(cluster)
