@@ -2,10 +2,13 @@
 
 from types import SimpleNamespace
 
+import pytest
 import trio
 
+from catalog import NoServers
 from catalog.cluster.requests import Info
 from catalog.extend import Request
+from catalog.features.local.requests import Deregister
 from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.identity import ClusterIdentity
@@ -16,6 +19,7 @@ class Servers:
 
     def __init__(self, *ports: int) -> None:
         self.ports = ports
+        self.asked = []
         self.identity = ClusterIdentity()
 
     def in_doubt(self, _address) -> bool:
@@ -25,9 +29,10 @@ class Servers:
         await trio.sleep_forever()
 
     async def reach(self, addresses):
-        return addresses[0]
+        return next((one for one in addresses if one[1] in self.ports), addresses[0])
 
     async def fetch(self, address, request, *, timeout, no_forward=False):
+        self.asked.append(address[1])
         await trio.sleep(0.001)
         if address[1] not in self.ports:
             raise Unreachable("gone")
@@ -38,10 +43,42 @@ class Servers:
 async def test_a_client_outlives_all_servers_that_it_began_with(autojump_clock, nursery):
     """They are replaced one at a time, first the one whose address it was given."""
     servers = Servers(1, 2, 3)
-    client = RemoteRegistry(servers, ("127.0.0.1", 1), nursery, hold=7.0)  # type: ignore[arg-type]
-    nursery.start_soon(client.watch_agent)
+    client = RemoteRegistry(servers, [("127.0.0.1", 1)], nursery, hold=7.0)  # type: ignore[arg-type]
+    await client.start(wait=False)
     for ports in ((2, 3, 4), (3, 4, 5), (4, 5, 6)):
         await trio.sleep(2 * WATCH_SECONDS)
         servers.ports = ports
 
     assert await client.ask(Request()) in (4, 5, 6)
+
+
+async def connect(servers, nursery, *ports):
+    client = RemoteRegistry(servers, [("127.0.0.1", port) for port in ports], nursery, hold=7.0)
+    await client.start(wait=False)
+    return client
+
+
+async def test_clients_spread_over_their_addresses(autojump_clock, nursery):
+    """Their registrations all go to the first, and to the next once that is lost."""
+    servers, about_agent = Servers(1, 2, 3), Deregister("web")
+    clients = [await connect(servers, nursery, 1, 2, 3) for _ in range(50)]
+    assert {await client.ask(Request()) for client in clients} == {1, 2, 3}
+    assert {await client.ask(about_agent) for client in clients} == {1}
+
+    servers.ports = (2, 3)
+    with pytest.raises(NoServers):
+        await clients[0].ask(about_agent)
+    assert await clients[0].ask(about_agent) == 2
+
+
+@pytest.mark.parametrize("given", [(1,), (1, 2, 3)])
+async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, nursery, given):
+    """It backs off, whether or not it was given other addresses."""
+    servers = Servers(1, 2, 3)
+    await connect(servers, nursery, *given)
+    await trio.sleep(1)
+    servers.ports = (2, 3)
+    await trio.sleep(3 * WATCH_SECONDS)
+    servers.asked.clear()
+    await trio.sleep(10 * WATCH_SECONDS)
+    assert len(servers.asked) <= 40

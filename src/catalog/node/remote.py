@@ -1,9 +1,9 @@
 """The client of an agent in another process; it is not a member of the cluster.
 
-Requests about the agent itself (registrations, heartbeats, members, info) go to that agent only.
-All others can be answered by any agent. So if this one does not respond, the client asks the
-servers that it has learned of, and subscriptions continue there. It stays with the cluster that it
-has reached first (`catalog.rpc.identity`).
+Most requests can be answered by any agent. They go to the given addresses in the dialler's random
+order, so that clients spread, and then to the servers that the client has learned of. Registrations
+and heartbeats concern one agent, the client's *home*: the first given address that answers. The
+client stays with the cluster that it has reached first (`catalog.rpc.identity`).
 """
 
 from __future__ import annotations
@@ -11,9 +11,10 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from math import inf
 from random import Random
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -24,8 +25,8 @@ from catalog.config.tls import Trust
 from catalog.errors import CatalogError, ConfigError, NoServers, PermissionDenied
 from catalog.node.client import Registry
 from catalog.rpc.codec import unpacked
-from catalog.rpc.connections import SocketConnections, open_connections
-from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
+from catalog.rpc.connections import DIAL_SECONDS_MAX, SocketConnections, open_connections
+from catalog.rpc.forward import DIAL_PAUSE_SECONDS, Forwarder, RetryBudget, shuffled
 from catalog.rpc.identity import OtherCluster
 from catalog.rpc.request import Answerer, Handler, Request
 from catalog.rpc.unchecked import evolve_unchecked
@@ -33,6 +34,7 @@ from catalog.store.query import as_request
 from catalog.store.write import Write
 from catalog.store.writer import Writer
 from quorumkit.addresses import Address, address_list
+from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
@@ -43,8 +45,6 @@ T = TypeVar("T")
 HOLD_SECONDS: Final = 7.0
 WATCH_SECONDS: Final = 10.0
 """Time between two polls of the agent. A closed connection is noticed immediately."""
-RETRY_SECONDS: Final = 0.5
-"""Time between two polls of an agent that does not respond."""
 LEARN_SECONDS: Final = 60.0
 """Time between two requests for the list of members, which can be long."""
 
@@ -55,12 +55,11 @@ class RemoteRegistry(Registry):
     def __init__(
         self,
         connections: SocketConnections,
-        home: Address,
+        addresses: Sequence[Address],
         nursery: trio.Nursery,
         *,
         hold: float,
         token: str = "",
-        others: Sequence[Address] = (),
     ) -> None:
         self._token = token
         self.random = Random()
@@ -71,19 +70,18 @@ class RemoteRegistry(Registry):
         self._list_at = -inf
         """The time from which the members may be listed again."""
         self._connections = connections
-        self._address = home
-        self._has_others = bool(others)
+        self._addresses = addresses
+        self._dialler = Dialler(addresses, seconds=DIAL_SECONDS_MAX, random=self.random)
         self._warned_of = ""
         """The error about another cluster that was logged last."""
-        self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
         watch = LeaderWatch(connections, lambda: self._servers)
         nursery.start_soon(watch.run)
-        self._anyone = Forwarder(
-            watch,
-            lambda: list(dict.fromkeys([home, *self._servers, *others])),
-            hold=hold,
-            random=self.random,
-        )
+        self._route = partial(Forwarder, hold=hold, random=self.random)
+        given = self._dialler.servers
+        self._home: Forwarder | None = None
+        self._given = self._route(connections, lambda: given)
+        self._anyone = self._route(watch, lambda: list(dict.fromkeys([*given, *self._servers])))
+        self._hold = hold
         self._writer = Writer(self._anyone.ask, hold=hold, random=self.random)
 
     async def ask(self, request: Request[T]) -> T:
@@ -91,26 +89,58 @@ class RemoteRegistry(Registry):
         request = as_request(request)
         if self._token and not request.acl_token:
             request = evolve_unchecked(request, acl_token=self._token)
-        route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
-        send: Handler = self._writer.write if isinstance(request, Write) else route.ask
+        route: Handler = self._ask_agent if request.ANSWERER is Answerer.AGENT else self._anyone.ask
+        send: Handler = self._writer.write if isinstance(request, Write) else route
         answer: T = unpacked(await send(request))
         return answer
 
-    async def watch_agent(self) -> None:
-        """Learn which servers there are, from the agent or else from them, until cancelled."""
+    async def _ask_agent(self, request: Request[Any]) -> Any:
+        """Ask the home. Choose that in the given order, so that all processes choose the same."""
+        if self._home is None:
+            if len(self._addresses) == 1 or isinstance(request, Info | Members):
+                return await self._given.ask(request)
+            address = await self._reach(self._addresses, self._hold)
+            self._home = self._home or self._route(self._connections, lambda: [address])
+        home = self._home
+        try:
+            return await home.ask(request)
+        except NoServers:
+            if self._home is home:  # it may be gone for good, so `registered` moves to the next
+                self._home = None
+            raise
+
+    async def _reach(self, addresses: Sequence[Address], seconds: float) -> Address:
+        """Return the first address that answers. If all refuse the handshake, do not try again."""
+        budget = RetryBudget(seconds, self.random, DIAL_PAUSE_SECONDS)
         while True:
             try:
-                await self._learn_servers(self._home)
+                return await self._connections.reach(addresses)
+            except NoServers as error:
+                if not isinstance(error.__cause__, OSError):
+                    raise
+                await budget.pause(error)
+
+    async def start(self, *, wait: bool) -> None:
+        """Make the first connection; see `connect_node`."""
+        await self._reach(self._dialler.servers, self._hold if wait else 0.0)
+        self.nursery.start_soon(self._watch_agent)
+
+    async def _watch_agent(self) -> None:
+        """Learn which servers there are, from a given agent or else from them, until cancelled."""
+        while True:
+            try:
+                await self._learn_servers(self._given)
             except CatalogError as error:
                 self._log_absence(error)
                 self._list_at = -inf
-                if self._servers or self._has_others:  # the agent may be gone for good
+                if self._servers:  # the agent may be gone for good
                     with suppress(CatalogError):
                         await self._learn_servers(self._anyone)
-                await trio.sleep(RETRY_SECONDS)
+                await trio.sleep(IDLE_PAUSE_FACTOR * self._dialler.pause())
             else:
+                self._dialler.reset_backoff()
                 with trio.move_on_after(WATCH_SECONDS):
-                    await self._connections.wait_end(self._address)
+                    await self._connections.wait_end(self._given.current or self._addresses[0])
 
     def _log_absence(self, error: CatalogError) -> None:
         """Warn once of an agent that is back in another cluster, because waiting does not help."""
@@ -156,8 +186,8 @@ async def connect_node(
     The client can send the commands and queries of every feature that this node has.
 
     Args:
-        address: `host:port` of any agent, or several as a list or with commas. Requests about
-            the agent itself go to the first one that answers now.
+        address: `host:port` of any agent, or several as a list or with commas. Clients spread
+            over them. Registrations go to the first one that answers, until it is away for `hold`.
         cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
             the client stays with the cluster that it reaches first.
         hold: for how many seconds a request is tried while no agent can be reached.
@@ -175,25 +205,10 @@ async def connect_node(
     addresses = [parse_address(one) for one in address_list(address)]
     if not addresses:
         raise ConfigError("there is no address to connect to: give host:port of an agent")
-    async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
-        home = await _reach(connections, addresses, RetryBudget(hold if wait else 0.0, Random()))
-        others = [one for one in addresses if one != home]
-        async with background_tasks() as nursery:
-            client = RemoteRegistry(
-                connections, home, nursery, hold=hold, token=token, others=others
-            )
-            nursery.start_soon(client.watch_agent)
-            yield client
-
-
-async def _reach(
-    connections: SocketConnections, addresses: Sequence[Address], budget: RetryBudget
-) -> Address:
-    """Return the first address that answers. If all refuse the handshake, do not try again."""
-    while True:
-        try:
-            return await connections.reach(addresses)
-        except NoServers as error:
-            if not isinstance(error.__cause__, OSError):
-                raise
-            await budget.pause(error)
+    async with (
+        open_connections(cluster=cluster or "", name="", trust=trust) as connections,
+        background_tasks() as nursery,
+    ):
+        client = RemoteRegistry(connections, addresses, nursery, hold=hold, token=token)
+        await client.start(wait=wait)
+        yield client

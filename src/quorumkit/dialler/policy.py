@@ -39,6 +39,9 @@ ADDRESSES_MAX: Final = 16
 BACKOFF_MIN, BACKOFF_MAX = 0.05, 1.0
 """Seconds between two races: doubled after each one that fails, and varied at random."""
 
+IDLE_PAUSE_FACTOR: Final = 10
+"""A client without calls dials only to follow the members, so its pauses are this much longer."""
+
 
 class DialError(ConnectionError):
     """No server was reached. The message says for each one what failed, and at which address."""
