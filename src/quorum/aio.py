@@ -12,7 +12,7 @@ server fails, the block of its context manager is cancelled and raises the error
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -27,7 +27,7 @@ from quorum.remote.service import accept_clients
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
-    AsyncioIterator,
+    AsyncioWatch,
     awaited,
     opener,
 )
@@ -152,9 +152,9 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
 
     def watch(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncIterator[T]:
+    ) -> AsyncioWatch[T]:
         """See `quorum.Replica.watch`."""
-        return AsyncioIterator(self.callers, self.inner.watch(question, *args, **kwargs))
+        return AsyncioWatch(self.callers, self.inner.watch(question, *args, **kwargs))
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """See `quorum.Replica.part`."""
@@ -194,11 +194,18 @@ class Client(ClientFacade[AsyncioCallers]):
         client, driver = self._local(_new_driver)
         return await self._run(driver, client._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
+    async def look(
+        self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """See `quorum.Client.look`."""
+        client, driver = self._local(_new_driver)
+        return await self._run(driver, client._read(query, args, kwargs, stale=True))  # noqa: SLF001 - its facade
+
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncIterator[T]:
+    ) -> AsyncWatch[T]:
         """See `quorum.Client.watch`."""
-        return AsyncWatch(self.inner._watch(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
+        return AsyncWatch(*self.inner._watch(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """See `quorum.Client.part`."""

@@ -12,7 +12,7 @@ fails, its methods raise the error, and so does the end of its `with` block. See
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -20,14 +20,14 @@ import quorum
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
-from quorum.remote.client import OpenClient
+from quorum.remote.client import BlockingWatch, OpenClient
 from quorum.remote.core.requests import RemoteCall
 from quorum.remote.drivers.on_threads import ThreadDriver
 from quorum.remote.service import accept_clients
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
-    ThreadIterator,
+    ThreadWatch,
     blocking,
     fail_after,
     opener,
@@ -154,9 +154,9 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
 
     def watch(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
-    ) -> Iterator[T]:
+    ) -> ThreadWatch[T]:
         """See `quorum.Replica.watch`."""
-        return ThreadIterator(self.callers, self.inner.watch(question, *args, **kwargs))
+        return ThreadWatch(self.callers, self.inner.watch(question, *args, **kwargs))
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """See `quorum.Replica.part`."""
@@ -192,14 +192,16 @@ class Client(ClientFacade[ThreadCallers]):
         client, driver = self._local(_new_driver)
         return self._run(driver, client._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
+    def look(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See `quorum.Client.look`."""
+        client, driver = self._local(_new_driver)
+        return self._run(driver, client._read(query, args, kwargs, stale=True))  # noqa: SLF001 - its facade
+
     def watch(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
-    ) -> Iterator[T]:
+    ) -> BlockingWatch[T]:
         """See `quorum.Client.watch`."""
-        watch = self.inner._watch(query, args, kwargs)  # noqa: SLF001 - its facade
-        return map(
-            self._poll, iter(watch.next_call, None)
-        )  # unlike a generator, it survives errors
+        return BlockingWatch(*self.inner._watch(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """See `quorum.Client.part`."""

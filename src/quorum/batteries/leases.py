@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from attrs import define, evolve, field, frozen
 
-from quorum import NOW, ClusterRecovered, Expiring, Moment, QuorumError, command
+from quorum import NOW, Expiring, Moment, QuorumError, command
 from quorum.batteries.sizes import size_of
 
 V = TypeVar("V")
@@ -224,6 +224,13 @@ class Changes:
         self._request(HISTORY_MAX)
         self._received: deque[Change[Any]] = deque()
         self._is_lost = False
+        self._has_answer = False
+        """True from an answer until the next request, whose watch has not connected yet."""
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, after which the iteration goes on by itself."""
+        return self._has_answer or bool(self._watch.connected)
 
     def __aiter__(self) -> Self:
         return self
@@ -252,7 +259,7 @@ class Changes:
         return not self._received
 
     def _receive(self, revision: int, changes: list[Change[Any]] | None) -> None:
-        self._is_lost = changes is None
+        self._is_lost, self._has_answer = changes is None, True
         self._received.extend(changes or ())
         if revision != self._after:
             self._after = revision
@@ -265,10 +272,9 @@ class Changes:
     @contextmanager
     def _fewer_if_too_large(self) -> Iterator[None]:
         """Ask for fewer changes at a time if they do not fit into one reply to a client."""
+        self._has_answer = False
         try:
             yield
-        except ClusterRecovered:
-            self._is_lost = True
         except ValueError:
             if self._limit == 1:
                 raise

@@ -6,9 +6,10 @@ async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
+from logging import WARNING
 from pathlib import Path as FilePath
 from random import Random
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
@@ -26,11 +27,12 @@ from quorum.errors import (
     ProtocolError,
     Unavailable,
 )
+from quorum.log import log_event
 from quorum.net.tls import Tls
 from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.remote import protocol
 from quorum.remote.core.client import ClientCore
-from quorum.remote.core.cluster import KnownCluster, View
+from quorum.remote.core.cluster import KnownCluster, Servers, View
 from quorum.remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum.remote.drivers.base import ClientDriver
 from quorum.remote.drivers.on_trio import TrioDriver, open_driver
@@ -62,7 +64,7 @@ class Status:
 class OpenClient:
     """What a client shares with its parts, and with its facade for asyncio or for threads."""
 
-    servers: list[str]
+    servers: Servers
     state_type: Any
     tls: Tls | None
     timeout: float
@@ -142,25 +144,41 @@ class Client:
         """
         return await self._shared.driver.run(self._read(query, args, kwargs))
 
-    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
+    async def look(
+        self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Like `read`, but stale: one server answers from its own copy, also without a majority.
+
+        The result may lack acknowledged writes, and be older than an earlier one from another
+        server. A server of release 0.4 treats it as a `read`.
+        """
+        return await self._shared.driver.run(self._read(query, args, kwargs, stale=True))
+
+    def _read(
+        self, query: Callable[..., R], args: Any, kwargs: Any, *, stale: bool = False
+    ) -> RemoteCall[R]:
         known = describe_query(self._shared.state_type, self._path, query)
         data = known.encode_request(self._path, args, kwargs)
-        return RemoteCall(READ, data, known.client_result, self._shared.view)
+        call = RemoteCall(READ, data, known.client_result, self._shared.view)
+        call.is_stale = stale
+        return call
 
     def watch(
         self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncIterator[R]:
+    ) -> AsyncWatch[R]:
         """Iterate over the results of `read`: the current one, and each later one that differs.
 
-        Of several quick changes only the last may be seen. Results never go back in time, also if
-        the server changes. The iterator can be used again after `Unavailable`, and after
-        `ClusterRecovered`, which says that the next result may be older than the last one.
+        Of several quick changes only the last may be seen. The watch waits through any outage,
+        during which its `connected` is false. Results never go back in time, also if the server
+        changes, unless the cluster is recovered or restored from a backup.
         """
-        return AsyncWatch(self._watch(query, args, kwargs), self._shared.driver.run)
+        return AsyncWatch(*self._watch(query, args, kwargs), self._shared.driver.run)
 
-    def _watch(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteWatch[R]:
+    def _watch(
+        self, query: Callable[..., R], args: Any, kwargs: Any
+    ) -> tuple[CommandMethod, bytes]:
         known = describe_query(self._shared.state_type, self._path, query)
-        return RemoteWatch(known, known.encode_request(self._path, args, kwargs))
+        return known, known.encode_request(self._path, args, kwargs)
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
@@ -248,13 +266,20 @@ class RemoteWatch(Generic[R]):
     The watch advances only when a caller takes a result, so a cancelled caller misses nothing.
     """
 
-    def __init__(self, query: CommandMethod, data: bytes) -> None:
-        self._query, self._data = query, data
+    def __init__(
+        self, query: CommandMethod, data: bytes, run: Callable[[RemoteCall[R]], Any]
+    ) -> None:
+        self._query, self._data, self._run = query, data, run
         self._view = View()
         self._seen, self._seen_in = b"", ""
         """The digest of the last answer, and the ID of the cluster that gave it."""
 
-    def next_call(self) -> RemoteCall[R]:
+    @property
+    def connected(self) -> bool:
+        """True if the last request was answered. If not, the last result may be out of date."""
+        return self._view.is_connected
+
+    def _next_call(self) -> RemoteCall[R]:
         """Return the call for the next result. After a recovery, that is the current one."""
         seen = self._seen if self._seen_in == self._view.cluster_id else b""
         return RemoteCall(WATCH, (self._data, seen), self._take, self._view)
@@ -265,14 +290,36 @@ class RemoteWatch(Generic[R]):
         return result
 
 
-class AsyncWatch(AsyncIterator[R]):
+class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
     """A watch in trio or asyncio. Unlike a generator, it can be used again after an error."""
 
-    def __init__(self, watch: RemoteWatch[R], run: Callable[[RemoteCall[R]], Awaitable[R]]) -> None:
-        self._watch, self._run = watch, run
-
     async def __anext__(self) -> R:
-        return await self._run(self._watch.next_call())
+        while True:
+            with _resuming():
+                result: R = await self._run(self._next_call())
+                return result
+
+
+class BlockingWatch(RemoteWatch[R], Iterator[R]):
+    """A watch in a thread. Unlike a generator, it can be used again after an error."""
+
+    def __next__(self) -> R:
+        while True:
+            with _resuming():
+                result: R = self._run(self._next_call())
+                return result
+
+
+@contextmanager
+def _resuming() -> Iterator[None]:
+    """Suppress the errors after which a watch asks again."""
+    try:
+        yield
+    except ClusterRecovered as error:
+        text = "a watch goes on, and its next result may be older than the last one: %(error)s"
+        log_event(WARNING, "watch_recovered", text, error=reason_of(error))
+    except Unavailable:
+        pass  # the core has logged the outage, and paces the attempts
 
 
 @frozen
@@ -318,7 +365,7 @@ class _Fields:
 
 @asynccontextmanager
 async def connect(
-    servers: Iterable[str],
+    servers: Iterable[str] | Callable[[], Iterable[str]],
     state_type: Any = None,
     *,
     tls: Tls | None = None,
@@ -331,7 +378,9 @@ async def connect(
 
     Args:
         servers: `host:port` of one or more servers, as in their `TcpLinks`. With TLS write
-            `name=host:port`, unless the server's certificate contains the host name.
+            `name=host:port`, unless the server's certificate contains the host name. A function
+            that returns them is called before each attempt to connect, in any of the client's
+            threads, so it must not wait. It may return none; calls then wait as in an outage.
         state_type: the type of the replicated object. It is needed only if generic classes contain
             more than plain values, as `Dict[str, Job]` does. Without it, calls that take or return
             such values raise TypeError.
@@ -348,7 +397,7 @@ async def connect(
     require_trio("quorum")
     if not (isinstance(timeout, int | float) and timeout > 0):
         raise ConfigError(f"timeout is {timeout!r}, must be above 0 s; `math.inf` means never")
-    servers = list(address_list(servers))
+    servers = servers if callable(servers) else list(address_list(servers))
     shared = OpenClient(servers, state_type, tls, timeout, open_stream, KnownCluster(servers))
     async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
         shared.claims = Claims(shared.driver.nursery, timeout)

@@ -47,6 +47,9 @@ read barrier again, so a client notices a server that is cut off from the majori
 READ_ID_BYTES: Final = 16
 """The size of the random ID by which a server recognizes the repetition of a read."""
 
+STALE: Final = b"stale"
+"""Follows the ID of a read that needs no barrier. A server of 0.4 takes it as part of the ID."""
+
 PART: Final = "part"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {

@@ -321,7 +321,8 @@ class Service:
             finally:
                 self._request_bytes -= TASK_BYTES
 
-        await self._server.read_barrier()
+        if read_id[protocol.READ_ID_BYTES :] != protocol.STALE:
+            await self._server.read_barrier()
         asked = [(position, call) for position, call in enumerate(calls) if call != GAP]
         if self._machine.in_thread and len(calls) > 1:
             try:

@@ -24,7 +24,13 @@ from quorum.calls.session import LazySession
 from quorum.calls.undo import Claim, Claims, open_claims
 from quorum.config import Config, tuned
 from quorum.core.messages import Index, NodeId
-from quorum.errors import ConfigError, QuorumError, StateDiffers, Stopped, Unavailable
+from quorum.errors import (
+    ConfigError,
+    QuorumError,
+    StateDiffers,
+    Stopped,
+    Unavailable,
+)
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
@@ -210,9 +216,8 @@ class Replica(Generic[S]):
 
         Of several changes in quick succession only the last may be seen; that one is never missed.
 
-        If this server has no contact with a majority for the `timeout` of `open_replica`, the wait
-        raises `Unavailable`, as a read does: the last result may be out of date. The same iterator
-        can be used again, and misses nothing.
+        The watch waits through any outage. While this server has no contact with a majority, its
+        `connected` is false: the last result may be out of date.
         """
         return Watch(self._session, lambda: self.look(question, *args, **kwargs))
 
@@ -256,6 +261,7 @@ class Watch(Generic[R]):
 
     def __init__(self, session: LocalClient, ask: Callable[[], Awaitable[R]]) -> None:
         self._server, self._room, self._ask = session.server, session.watches, ask
+        self._session = session
         self._seen: Index = -1
         """The applied index at the last evaluation of the query."""
         self._answers: list[R] = []
@@ -263,6 +269,11 @@ class Watch(Generic[R]):
 
         It is a copy because the caller may change the answer.
         """
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, in which the last result may be out of date."""
+        return self._session.has_contact and self._server.leader is not None
 
     def __aiter__(self) -> Watch[R]:
         return self
@@ -299,6 +310,8 @@ class LocalClient:
         self._random = random
         self.timeout = claims.timeout
         self.watches = WaitingRoom()
+        self.has_contact = True
+        """False if the last read barrier on behalf of the watches has failed."""
         self._session = LazySession(self._propose, random, claims.timeout)
         batches = partial(Batches, claims.nursery, closed=_stopped, bytes_max=bytes_max)
         writes = partial(batches, meter=call_meters(server)["do"], writes=True)
@@ -336,16 +349,20 @@ class LocalClient:
         await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
     async def keep_watches_current(self) -> None:
-        """Fail the waiting watches if this server loses contact, so they do not wait for ever."""
+        """Note whether watches may miss changes, and fail them if waiting cannot help."""
         while True:
             await sleep(CONFIRM_SECONDS)
-            if self.watches:
+            if self.watches or not self.has_contact:
                 try:
                     await self.read_barrier()
                 except Stopped:
                     return  # a stopped server fails the watches itself
                 except QuorumError as error:
-                    self.watches.send_away(error)
+                    self.has_contact = False
+                    if isinstance(error, StateDiffers):
+                        self.watches.send_away(error)
+                else:
+                    self.has_contact = True
 
 
 async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:

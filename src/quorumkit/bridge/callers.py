@@ -217,6 +217,18 @@ def mark_use(value: object, *, is_used: bool) -> None:
         value.is_used_elsewhere = is_used
 
 
+class Watching(Protocol[T_co]):
+    """An async iterator that follows something on servers."""
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage. Any thread may read it."""
+
+    def __aiter__(self) -> AsyncIterator[T_co]: ...
+
+    def __anext__(self) -> Awaitable[T_co]: ...
+
+
 class NextItem(Generic[T]):
     """The next item or error of an iterator in the trio thread, kept until a caller takes it.
 

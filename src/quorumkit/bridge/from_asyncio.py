@@ -22,6 +22,7 @@ from quorumkit.bridge.callers import (
     MakeError,
     NextItem,
     Startable,
+    Watching,
     mark_use,
 )
 from quorumkit.bridge.opening import OPEN
@@ -306,6 +307,19 @@ class AsyncioIterator(AsyncIterator[T]):
         while (item := self._next.take()) is None:
             await self._callers.run(self._next.fetch, writes=False)
         return item.unwrap()
+
+
+class AsyncioWatch(AsyncioIterator[T]):
+    """Iterates over the results of a watch, which goes on after an outage."""
+
+    def __init__(self, callers: AsyncioCallers, watch: Watching[T]) -> None:
+        super().__init__(callers, watch)
+        self._watch = watch
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, in which the last result may be out of date."""
+        return self._watch.connected
 
 
 def awaited(

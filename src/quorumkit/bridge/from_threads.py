@@ -27,6 +27,7 @@ from quorumkit.bridge.callers import (
     MakeError,
     NextItem,
     Startable,
+    Watching,
     mark_use,
 )
 from quorumkit.bridge.opening import Opening
@@ -201,6 +202,19 @@ class ThreadIterator(Iterator[T]):
             return item.unwrap()
         except StopAsyncIteration:
             raise StopIteration from None
+
+
+class ThreadWatch(ThreadIterator[T]):
+    """Iterates over the results of a watch, which goes on after an outage."""
+
+    def __init__(self, callers: ThreadCallers, watch: Watching[T]) -> None:
+        super().__init__(callers, watch)
+        self._watch = watch
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, in which the last result may be out of date."""
+        return self._watch.connected
 
 
 def is_blocking(value: object) -> bool:

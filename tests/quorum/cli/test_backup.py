@@ -50,7 +50,7 @@ async def restored(path):
 
 @pytest.mark.long
 async def test_clients_and_watchers_notice_a_restore_and_go_on(tmp_path):
-    """Each is told once. Later writes are applied, and the old cluster is refused afterwards."""
+    """A client is told once, and a watch yields the restored value. The old cluster is refused."""
     (port,), file, old = free_ports(1), tmp_path / "backup", MemoryStorage(members=ALONE)
     async with quorum.connect([f"127.0.0.1:{port}"], timeout=3) as client:
         leases, value = parts(client)
@@ -69,8 +69,6 @@ async def test_clients_and_watchers_notice_a_restore_and_go_on(tmp_path):
             assert ["new"] == list(await parts(app)[0].read(Leases.items))
             with pytest.raises(ChangesLost):
                 await anext(changes)
-            with pytest.raises(quorum.ClusterRecovered):
-                await anext(values)
             assert "saved" == await anext(values)
 
         async with serve(old, port):

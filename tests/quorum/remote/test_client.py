@@ -90,6 +90,47 @@ async def servers(nursery):
     return Servers(nursery)
 
 
+async def test_a_function_finds_the_servers(servers):
+    """It may know none at first, and may fail."""
+    await servers.start("a")
+    found = {}
+    async with quorum.connect(lambda: found["now"], timeout=0.3) as client:
+        with pytest.raises(quorum.Unavailable, match="has raised KeyError"):
+            await client.read(App.get)
+        found["now"] = []
+        watch = client.watch(App.get)
+        with trio.move_on_after(0.7):
+            await anext(watch)
+        found["now"] = [servers.at["a"]]
+        assert await anext(watch) == 0
+
+
+@pytest.mark.long
+async def test_a_stale_read_and_a_watch_outlast_the_majority(servers, nursery):
+    """The watch says that it is not current, and goes on when the majority is back."""
+    await servers.start("ab")
+    await servers.replicas["a"].do(App.add, 1)
+    async with quorum.connect(servers.at["a"], timeout=3) as client:
+        watch, seen = client.watch(App.get), []
+
+        async def follow():
+            seen.append(await anext(watch))
+            seen.append(await anext(watch))
+
+        nursery.start_soon(follow)
+        await until(lambda: seen and watch.connected)
+        await servers.replicas["b"].read(App.get)
+        servers.links["b"].send = lambda _sends: None
+        await until(lambda: not watch.connected)
+        with pytest.raises(quorum.Unavailable):
+            await client.read(App.get)
+        assert await client.look(App.get) == 1
+        del servers.links["b"].send
+        await until(lambda: watch.connected)
+        await servers.replicas["a"].do(App.add, 1)
+        await until(lambda: seen == [1, 2])
+
+
 async def test_exceptions_reach_a_client_as_their_own_class(servers):
     """That holds for commands and for reads."""
     await servers.start("a")

@@ -347,7 +347,7 @@ async def test_a_call_without_a_majority_ends(nursery, autojump_clock):
 
 
 async def test_a_watch_says_when_its_server_is_behind(nursery, autojump_clock):
-    """It fails as a read does, instead of hiding that it may miss changes, and can go on later."""
+    """It does not hide that it may miss changes, and goes on by itself."""
     cluster = Cluster(nursery)
     replicas = {name: await cluster.start(name) for name in NAMES}
     lonely, *others = NAMES
@@ -356,11 +356,15 @@ async def test_a_watch_says_when_its_server_is_behind(nursery, autojump_clock):
     with trio.move_on_after(60) as quiet:
         await anext(watch)
     assert quiet.cancelled_caught
+    assert watch.connected
 
     for name in others:
         cluster.scopes[name].cancel()
-    with trio.fail_after(60), pytest.raises(Unavailable):
+    with trio.move_on_after(60):
         await anext(watch)
+    assert not watch.connected
 
     await (await cluster.start(others[0])).do(Counter.add, 5)
     assert 5 == await anext(watch)
+    await trio.sleep(5)
+    assert watch.connected

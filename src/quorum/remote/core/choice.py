@@ -21,7 +21,7 @@ from quorum.log import log_event
 from quorum.remote.core.cluster import KnownCluster
 from quorum.remote.core.connection import Greeting
 from quorumkit.addresses import Address, format_address, parse_address
-from quorumkit.dialler import Dialler
+from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
 from quorumkit.outage import Outage
 
 CONNECT_SECONDS: Final = 3.0
@@ -29,9 +29,6 @@ CONNECT_SECONDS: Final = 3.0
 
 FAULTS: Final = (QuorumError, TypeError, ValueError)
 """The errors, besides `OSError`, with which a connection rejects what its server has sent."""
-
-IDLE_PAUSE_FACTOR: Final = 10
-"""A client without calls dials only to follow the members, so its pauses are this much longer."""
 
 MOVE_AFTER_BATCHES: Final = 10
 """Writes and reads at a follower after which a connection to the leader is worth its cost."""
@@ -67,6 +64,7 @@ class ServerChoice:
         """
         self._failed_at, self._pause, self._moved_at = -inf, 0.0, -inf
         self._failures: dict[Address, str] = {}
+        self._address_problem = ""
         self._has_failed = False
         self._outage = Outage(patience=QUIET_SECONDS)
 
@@ -74,7 +72,7 @@ class ServerChoice:
     def problems(self) -> str:
         """The last error of each server, for the message of a call that has failed."""
         texts = [f"{format_address(server)}: {why}" for server, why in self._failures.items()]
-        return "; ".join(filter(None, [*texts, self._dialler.problems]))
+        return "; ".join(filter(None, [self._address_problem, *texts, self._dialler.problems]))
 
     def next_dial_at(self, *, is_idle: bool) -> float:
         """Return the time from which `dial` may be called."""
@@ -84,6 +82,7 @@ class ServerChoice:
     def dial(self) -> Dial:
         """Begin to dial all known servers."""
         self._is_dialling = True
+        self._address_problem = self._cluster.refresh()
         self._dialler.update(self._cluster.names)
         while self._to_avoid:
             self._dialler.avoid(self._to_avoid.pop(0))

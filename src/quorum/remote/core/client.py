@@ -233,7 +233,10 @@ class ClientCore:
             return request
         if request.operation in (READ, WATCH):
             request.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
-            request.is_long_poll = request.operation == WATCH and bool(calls[0].data[1])
+            if calls[0].is_stale:
+                request.read_id += protocol.STALE
+            if request.operation == WATCH:
+                request.is_long_poll = bool(calls[0].data[1]) and request.view.is_connected
         (self._unnumbered if request.operation == WRITE else self._queue).append(request)
         self._wake_at(deadline)
         self._start_checks(now)
@@ -300,6 +303,7 @@ class ClientCore:
             self._take_session(request, result)
             return
         self._choice.note_success(connection.server)
+        request.view.is_connected = True
         if request.is_batch:
             if request.session is not None:
                 request.session.note_answer(request.sent_at)
@@ -362,6 +366,7 @@ class ClientCore:
 
     def _repeat(self, request: ClientRequest, now: float, *, may_have_arrived: bool) -> None:
         self._end_attempt(request)
+        request.view.is_connected = False
         request.in_doubt |= request.writes and may_have_arrived
         if request.operation == "backup_part":  # only that connection had the snapshot open
             self._fail(request, Unavailable(self._choice.problems))
@@ -404,6 +409,7 @@ class ClientCore:
 
     def _fail(self, request: ClientRequest, error: Exception) -> None:
         """Fail all calls. Each gets a copy of the error, to keep tracebacks apart."""
+        request.view.is_connected = False
         for position, call in enumerate(request.calls):
             if call is not None:
                 self._end_call(request, position, copy(error))

@@ -6,25 +6,41 @@ Both cores share these objects. That needs no lock, because each value is replac
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import TypeAlias
 
 from quorum.core.messages import ClusterId, Members
 from quorum.errors import ConfigError, WrongCluster
-from quorumkit.addresses import Address, parse_address
+from quorumkit.addresses import Address, address_list, parse_address
 from quorumkit.cluster_ids import succeeds
+
+Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
 
 
 class KnownCluster:
     """The ID of the cluster, and the addresses that were given or learned from its servers."""
 
-    def __init__(self, servers: Iterable[str]) -> None:
-        self._given = dict(map(_parse_server, servers))
-        if not self._given:
+    def __init__(self, servers: Servers) -> None:
+        self._find = servers if callable(servers) else None
+        self._given = {} if callable(servers) else dict(map(_parse_server, servers))
+        self._learned: dict[Address, str] = {}
+        if not self._given and self._find is None:
             raise ConfigError("a client needs the address of at least one server")
         self.names = self._given
         """The name that each server's certificate must contain, by the server's address."""
         self.id: ClusterId = ""
+
+    def refresh(self) -> str:
+        """Ask the user's function for the addresses, if there is one; return what went wrong."""
+        if self._find is None:
+            return ""
+        try:
+            self._given = dict(map(_parse_server, address_list(self._find())))
+        except Exception as error:  # noqa: BLE001 - the known addresses may still work
+            return f"the function for the servers' addresses has raised {error!r}"
+        self.names = self._learned | self._given
+        return "" if self._given else "the function for the servers' addresses has returned none"
 
     def check(self, members: Members) -> None:
         """Raise `WrongCluster` if these are the members of another cluster.
@@ -42,6 +58,7 @@ class KnownCluster:
         for name, address in members.addresses:
             with suppress(ValueError):  # a server with a `Link` of its own may have any address
                 learned[parse_address(address)] = name
+        self._learned = learned
         self.id, self.names = members.cluster_id, learned | self._given
 
 
@@ -56,6 +73,8 @@ class View:
 
     def __init__(self) -> None:
         self.cluster_id: ClusterId = ""
+        self.is_connected = False
+        """True if a server has answered the last attempt of a watch."""
 
     def admits(self, cluster_id: ClusterId) -> bool:
         """Return whether a request may be sent to this cluster."""

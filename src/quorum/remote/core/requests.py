@@ -44,6 +44,8 @@ class RemoteCall(Generic[R]):
 
     is_patient = False
     """True for a write that has no timeout."""
+    is_stale = False
+    """True for a read that needs no read barrier."""
     is_over = False
     """True if it has an answer or an error, or was cancelled."""
     answer: Any = None
@@ -154,9 +156,9 @@ class ClientRequest:
 def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
     """Group calls that were made together into those that can share a request."""
     groups: list[list[RemoteCall[Any]]] = []
-    open_batches: dict[tuple[str, bool], tuple[list[RemoteCall[Any]], int, int]] = {}
+    open_batches: dict[tuple[str, bool, bool], tuple[list[RemoteCall[Any]], int, int]] = {}
     for call in calls:
-        command, kind = call.command, (call.operation, call.is_patient)
+        command, kind = call.command, (call.operation, call.is_patient, call.is_stale)
         if call.operation not in (WRITE, READ):
             groups.append([call])
             continue
