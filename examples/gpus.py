@@ -5,7 +5,6 @@ Start three servers, which have no model, and then any number of workers.
 
 import asyncio
 import sys
-from contextlib import suppress
 
 from attrs import evolve, frozen
 
@@ -31,7 +30,7 @@ WORKERS = Table(
 @WORKERS.on_keep
 @frozen
 class Offer(Command[None]):
-    """Add a worker, or make it free again."""
+    """Add a worker through `keep`, or make it free again; that is refused if it is gone."""
 
     worker: Worker
 
@@ -66,11 +65,9 @@ GPUS = Feature("gpus", [WORKERS], [Offer, Claim], [Workers])
 
 
 async def stay_listed(node: "catalog.aio.Registry | catalog.Registry", worker: Worker) -> None:
-    """Keep the worker's row, and write it again after a long outage."""
-    while True:
-        with suppress(catalog.RowLost):
-            async with node.keep(WORKERS, worker) as kept:
-                await kept.wait_lost()  # a real worker would run its jobs here
+    """Keep the worker's row, through any outage."""
+    async with node.keep(WORKERS, worker) as kept:
+        await kept.wait_lost()  # a real worker would run its jobs here
 
 
 async def main(name: str, bind: str, seed: str, model: str = "") -> None:

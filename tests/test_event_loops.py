@@ -26,7 +26,6 @@ FOR_TRIO_ONLY = {
     "rumor.Subscription": {"close", "put_nowait"},
     # The client calls these, to drive the objects that users get.
     "catalog.Held": {"has_lapsed", "lose"},
-    "catalog.KeptRow": {"end", "wait_until_over"},
     "catalog.LiveSession": {"create", "end", "give_back", "has_lapsed", "keep", "lose"}
     | {"reserve", "wait_news"},
     "catalog.Subscription": {"run", "without_task"},

@@ -15,7 +15,7 @@ import catalog
 from catalog import Refused
 from catalog.testing import open_cluster
 from examples import gpus
-from examples.gpus import GPUS, Claim, Offer, Worker, Workers
+from examples.gpus import GPUS, Claim, Worker, Workers, stay_listed
 
 EXAMPLE = Path(gpus.__file__)
 
@@ -97,7 +97,8 @@ async def test_a_claim_survives_the_leader(autojump_clock):
     """The next leader refuses to give the same worker to another job."""
     async with open_cluster(GPUS) as cluster:
         worker = await cluster.start("c1")
-        await worker.do(Offer(Worker("c1", "h100")))
+        worker.nursery.start_soon(stay_listed, worker, Worker("c1", "h100"))
+        await trio.sleep(3)
         assert Worker("c1", "h100", "train") == await worker.do(Claim("h100", "train"))
 
         await cluster.crash((await cluster.leader()).name)
@@ -113,7 +114,8 @@ async def test_the_leader_removes_a_failed_worker(autojump_clock):
         watch = (await cluster.start("s1")).watch(Workers())
         assert () == await anext(watch)
 
-        await (await cluster.start("c1")).do(Offer(Worker("c1", "h100")))
+        worker = await cluster.start("c1")
+        worker.nursery.start_soon(stay_listed, worker, Worker("c1", "h100"))
         assert (Worker("c1", "h100"),) == await anext(watch)
 
         await cluster.crash("c1")

@@ -14,7 +14,7 @@ import pytest
 from attrs import define
 
 import catalog
-from examples.gpus import GPUS, Offer, Worker, Workers
+from examples.gpus import GPUS, WORKERS, Worker, Workers
 from pytest_quorumkit import quorum_cluster  # noqa: F401 - also if this tree is not installed
 from pytest_quorumkit.cluster import start_cluster
 from quorum import Config, ConfigError, MachineFailed, Stopped, command
@@ -106,11 +106,11 @@ def test_features_have_the_same_faults(quorum_cluster):
             await node.read(Workers())
         await cluster.restart(first)
         await cluster.partition(second := await cluster.leader())
-        await cluster[await cluster.leader()].do(Offer(worker))
-        await cluster.heal()
-        async for workers in cluster[second].watch(Workers()):
-            if workers == (worker,):
-                break
+        async with cluster[await cluster.leader()].keep(WORKERS, worker):
+            await cluster.heal()
+            async for workers in cluster[second].watch(Workers()):
+                if workers == (worker,):
+                    break
 
     asyncio.run(main())
 

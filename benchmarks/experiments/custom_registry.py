@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 
 import trio
 from attrs import frozen
@@ -82,6 +83,12 @@ async def watch(address: str, cpu: Callable[[], float], options: argparse.Namesp
             async for workers in router.watch(Workers()):
                 seen[number] = workers[0].load
 
+    async def write(writer: catalog.Registry, row: Worker, task_status: trio.TaskStatus) -> None:
+        async with writer.keep(WORKERS, row) if HAS_KEEP else nullcontext():
+            await writer.do(Report(row))
+            task_status.started()
+            await trio.sleep_forever()
+
     async def wait_until_all_have(load: int) -> None:
         while list(seen.values()) != [load] * routers:  # noqa: ASYNC110 - it is not measured
             await trio.sleep(0.05)
@@ -89,7 +96,7 @@ async def watch(address: str, cpu: Callable[[], float], options: argparse.Namesp
 
     async with catalog.connect_node(address, hold=60) as writer, trio.open_nursery() as nursery:
         for number in range(WATCHED_ROWS):
-            await writer.do(Report(Worker(f"w{number:03}")))
+            await nursery.start(write, writer, Worker(f"w{number:03}"))
         for number in range(routers):
             nursery.start_soon(route, number)
         await wait_until_all_have(0)

@@ -41,6 +41,7 @@ from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
     AsyncioIterator,
+    AsyncioWatch,
     awaited,
     context,
     opener,
@@ -160,7 +161,7 @@ _subscribe: Callable[..., AbstractAsyncContextManager[Subscription[Any, Any]]] =
     lambda registry, *what: registry.subscribe(*what), Subscription
 )
 _keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(
-    lambda registry, *what: registry.keep(*what), KeptRow
+    lambda registry, *what, **options: registry.keep(*what, **options), KeptRow
 )
 
 
@@ -179,9 +180,11 @@ class Registry(Facade[AsyncioCallers, R_co]):
         """See `catalog.Registry.do`."""
         return await self.callers.run(lambda: self.inner.do(command))
 
-    def keep(self, table: Table[T], row: T) -> AbstractAsyncContextManager[KeptRow[T]]:
+    def keep(
+        self, table: Table[T], row: T, *, exclusive: bool = False
+    ) -> AbstractAsyncContextManager[KeptRow[T]]:
         """See `catalog.Registry.keep`."""
-        return _keep(self, table, row)
+        return _keep(self, table, row, exclusive=exclusive)
 
     async def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
         """See `catalog.Registry.renew`."""
@@ -210,9 +213,9 @@ class Registry(Facade[AsyncioCallers, R_co]):
         consistency: Consistency | None = None,
         max_stale: float | None = None,
         datacenter: str | None = None,
-    ) -> AsyncioIterator[T]:
+    ) -> AsyncioWatch[T]:
         """See `catalog.Registry.watch`."""
-        return AsyncioIterator(
+        return AsyncioWatch(
             self.callers,
             self.inner.watch(
                 query, consistency=consistency, max_stale=max_stale, datacenter=datacenter

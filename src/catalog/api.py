@@ -24,7 +24,7 @@ from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import FencingToken, KeyValue
-from catalog.features.local.owner import open_registration
+from catalog.features.local.owner import Listing, open_registration
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -168,14 +168,15 @@ class Catalog(Registry):
         """
         await self.ask(Heartbeat(service_id, status, output))
 
-    def registered(self, service: Service) -> AbstractAsyncContextManager[int]:
+    def registered(self, service: Service) -> AbstractAsyncContextManager[Listing]:
         """Register a service during the block.
 
         Several processes may register the same ID, such as the workers of a web server, or an old
         and a new release. The service stays until the last of their blocks ends, and has the
         definition of the newest one that is left. A process that is killed counts as ended. The
         registration is repeated after a restart of the agent. The end of the block removes it even
-        if the token has expired meanwhile.
+        if the token has expired meanwhile. The block's value is the index of the registration, with
+        an attribute `connected`, which is false while the agent may not have the service.
 
         Leaving takes two seconds at most. If the agent cannot be reached then, or if the last
         process is killed, the service stays registered, and is critical at once: a TTL check with

@@ -46,6 +46,7 @@ from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
     ThreadIterator,
+    ThreadWatch,
     blocking,
     context,
     fail_after,
@@ -169,7 +170,7 @@ _subscribe: Callable[..., AbstractContextManager[Subscription[Any, Any]]] = cont
     lambda registry, *what: registry.subscribe(*what), Subscription
 )
 _keep: Callable[..., AbstractContextManager[KeptRow[Any]]] = context(
-    lambda registry, *what: registry.keep(*what), KeptRow
+    lambda registry, *what, **options: registry.keep(*what, **options), KeptRow
 )
 
 
@@ -188,9 +189,11 @@ class Registry(Facade[ThreadCallers, R_co]):
         """See `catalog.Registry.do`."""
         return self.callers.run(lambda: self.inner.do(command))
 
-    def keep(self, table: Table[T], row: T) -> AbstractContextManager[KeptRow[T]]:
+    def keep(
+        self, table: Table[T], row: T, *, exclusive: bool = False
+    ) -> AbstractContextManager[KeptRow[T]]:
         """See `catalog.Registry.keep`."""
-        return _keep(self, table, row)
+        return _keep(self, table, row, exclusive=exclusive)
 
     def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
         """See `catalog.Registry.renew`."""
@@ -219,9 +222,9 @@ class Registry(Facade[ThreadCallers, R_co]):
         consistency: Consistency | None = None,
         max_stale: float | None = None,
         datacenter: str | None = None,
-    ) -> ThreadIterator[T]:
+    ) -> ThreadWatch[T]:
         """See `catalog.Registry.watch`."""
-        return ThreadIterator(
+        return ThreadWatch(
             self.callers,
             self.inner.watch(
                 query, consistency=consistency, max_stale=max_stale, datacenter=datacenter

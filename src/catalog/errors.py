@@ -69,8 +69,8 @@ class SessionLost(CatalogError):
 class RowLost(CatalogError):
     """The row of a `Registry.keep` block was removed, or could not be renewed in time.
 
-    Another process may get the row, so the block was cancelled. Stop the work that depends on the
-    row, and enter a new block.
+    An exclusive block is cancelled, because another process may get the row: stop the work that
+    depends on it, and enter a new block. Any other block goes on, and writes the row again.
     """
 
 

@@ -20,7 +20,7 @@ from catalog import (
 )
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.wan.requests import Datacenters
-from examples.gpus import GPUS, Claim, Offer, Worker, Workers
+from examples.gpus import GPUS, WORKERS, Claim, Worker, Workers
 
 ACCESS = AccessConfig(
     enabled=True, default_policy="deny", initial_management="root", primary_datacenter="dc1"
@@ -54,7 +54,7 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         user = await stack.enter_async_context(connect_node(agent.address, trust=trust))
         here, there = user.with_token("ml"), user.with_token("ml").at("dc2")
 
-        await second.with_token("ml").do(Offer(Worker("s2", "h100")))
+        await stack.enter_async_context(second.with_token("ml").keep(WORKERS, Worker("s2", "h100")))
         free = there.watch(Workers(free="h100"))
         assert await anext(free) == (Worker("s2", "h100"),)
         assert await there.do(Claim("h100", "training")) == Worker("s2", "h100", "training")

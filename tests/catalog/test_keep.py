@@ -10,7 +10,7 @@ from attrs import frozen
 import catalog
 from catalog import Command, Feature, Refuse, Refused, RowLost, Table, Transaction
 from catalog.cluster.expiry import Expiry
-from catalog.store.leases import HoldRow, ReleaseRow
+from catalog.store.leases import CheckHolder, HoldRow, ReleaseRow
 from catalog.store.schema import FeatureSet
 from catalog.testing import open_cluster
 from examples.gpus import GPUS, WORKERS, Claim, Offer, Worker, Workers, stay_listed
@@ -98,13 +98,86 @@ async def test_others_do_not_keep_the_row_of_a_dead_holder_alive(autojump_clock,
     """Neither their writes nor their renewals extend its life."""
     scheduler = cluster.nodes["s1"]
     await scheduler.do(Transaction([Offer(LLAMA), HoldRow("workers", "w1", "dead", 1)]))
-    for _ in range(TTL - 1):
-        await scheduler.do(Offer(LLAMA))
-        await scheduler.do(Claim("llama", "job"))
+    for _ in range(2 * TTL):
+        with suppress(Refused):
+            await scheduler.do(Offer(LLAMA))
+            await scheduler.do(Claim("llama", "job"))
         assert not await scheduler.renew(WORKERS, "w1")
         await trio.sleep(1)
-    await trio.sleep(2)
     assert await listed(cluster) == ()
+    with pytest.raises(Refused, match="only `keep` can create it"):
+        await scheduler.do(Offer(LLAMA))
+
+
+async def test_a_block_outlasts_an_outage_and_writes_its_latest_row_again(autojump_clock, cluster):
+    """Meanwhile it says that the row may be gone."""
+    async with cluster.nodes["c1"].keep(WORKERS, LLAMA) as kept:
+        await kept.put(QWEN)
+        cluster.partition("c1")
+        await trio.sleep(2 * TTL)
+        assert "not renewed in time" in kept.lost
+        assert await listed(cluster) == ()
+        cluster.heal()
+        await trio.sleep(6 * TTL)
+        assert (kept.lost, await listed(cluster)) == ("", (QWEN,))
+
+
+async def test_an_outage_of_the_servers_does_not_undo_the_writes_of_others(autojump_clock, cluster):
+    """The row has survived, so it is only renewed. A watch says when it is not current."""
+    node = cluster.nodes["c1"]
+    async with node.keep(WORKERS, LLAMA) as kept:
+        busy, watch = await node.do(Claim("llama", "job")), node.watch(Workers())
+        assert (await anext(watch), watch.connected) == ((busy,), True)
+        await cluster.crash("s1")
+        with trio.move_on_after(6 * TTL):
+            await anext(watch)
+        assert not watch.connected
+        await cluster.start("s1")
+        with trio.move_on_after(2 * TTL):
+            await anext(watch)
+        assert (kept.lost, watch.connected, await listed(cluster)) == ("", True, (busy,))
+
+
+@pytest.mark.parametrize("second", ["c1", "c2"])
+async def test_workers_share_a_row_until_the_last_one_ends(autojump_clock, cluster, second):
+    """The second begins at once, and the row has no gap when the first one ends."""
+    async with trio.open_nursery() as first, AsyncExitStack() as stack:
+        scope = trio.CancelScope()
+
+        async def work():
+            with scope:
+                await stay_listed(cluster.nodes["c1"], LLAMA)
+
+        first.start_soon(work)
+        await trio.sleep(1)
+        await stack.enter_async_context(cluster.nodes[second].keep(WORKERS, LLAMA))
+        busy = await cluster.nodes["s1"].do(Claim("llama", "job"))
+        scope.cancel()
+        await trio.sleep(2 * TTL)
+        assert await listed(cluster) == (busy,)
+    assert await listed(cluster) == ()
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+async def test_an_exclusive_block_shares_with_nobody(autojump_clock, cluster, exclusive):
+    """The later block waits, whichever of the two is the exclusive one."""
+    async with cluster.nodes["c1"].keep(WORKERS, LLAMA, exclusive=exclusive):
+        with trio.move_on_after(2 * TTL):
+            async with cluster.nodes["c2"].keep(WORKERS, QWEN, exclusive=not exclusive):
+                pytest.fail("the block must not begin")
+        assert await listed(cluster) == (LLAMA,)
+
+
+async def test_servers_without_shared_rows_keep_their_rules(autojump_clock, monkeypatch):
+    """As with release 0.4, anybody may create a row. A block still resumes."""
+    monkeypatch.setattr("catalog.store.schema.HOLDER_COMMANDS", (HoldRow, CheckHolder, ReleaseRow))
+    async with open_cluster(GPUS, ADMIN, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Offer(QWEN))
+        async with node.keep(WORKERS, LLAMA):
+            await node.do(Remove("w1"))
+            await trio.sleep(TTL)
+            assert await listed(cluster) == (LLAMA,)
 
 
 async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
@@ -114,12 +187,12 @@ async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
     events = []
 
     async def succeed():
-        async with cluster.nodes["c2"].keep(WORKERS, QWEN):
+        async with cluster.nodes["c2"].keep(WORKERS, QWEN, exclusive=True):
             events.append("begun")
             await trio.sleep_forever()
 
     with pytest.raises(RowLost, match="not renewed in time"):  # noqa: PT012
-        async with cluster.nodes["c1"].keep(WORKERS, LLAMA):
+        async with cluster.nodes["c1"].keep(WORKERS, LLAMA, exclusive=True):
             nursery.start_soon(succeed)
             await trio.sleep(2)
             index = cluster.nodes["s1"].server.db.applied
@@ -138,7 +211,7 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
 ):
     """The end of its block does not remove the row that another holder has written."""
     with pytest.raises(RowLost, match="removed"):  # noqa: PT012
-        async with cluster.nodes["c1"].keep(WORKERS, LLAMA):
+        async with cluster.nodes["c1"].keep(WORKERS, LLAMA, exclusive=True):
             await cluster.nodes["s1"].do(Remove("w1"))
             steps = Offer(QWEN), HoldRow("workers", "w1", "successor", 1)
             await cluster.nodes["s1"].do(Transaction(steps))
@@ -151,7 +224,7 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
 async def test_a_holder_that_is_paused_before_its_first_renewal_learns_why(autojump_clock, cluster):
     """No request has failed, so there is no error to name."""
     with pytest.raises(RowLost):  # noqa: PT012
-        async with cluster.nodes["c1"].keep(WORKERS, LLAMA) as kept:
+        async with cluster.nodes["c1"].keep(WORKERS, LLAMA, exclusive=True) as kept:
             autojump_clock.jump(TTL)
             reason = kept.lost
     assert reason.endswith("this process was paused or busy")
@@ -217,22 +290,48 @@ def test_asyncio_and_threads_keep_rows():
     config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
 
     async def lose_a_row(address):
-        async with catalog.aio.connect_node(address) as node, node.keep(WORKERS, LLAMA) as kept:
+        async with (
+            catalog.aio.connect_node(address) as node,
+            node.keep(WORKERS, LLAMA, exclusive=True) as kept,
+        ):
             await node.do(Remove("w1"))
             with suppress(RowLost):
                 await kept.put(QWEN)
             await asyncio.sleep(60)
 
     with catalog.blocking.open_node(config, GPUS, ADMIN) as server:
-        with server.keep(WORKERS, LLAMA) as kept:
+        with server.keep(WORKERS, LLAMA, exclusive=True) as kept:
             kept.put(QWEN)
             kept.check()
             assert server.read(Workers()) == (QWEN,)
         assert server.read(Workers()) == ()
         with pytest.raises(RowLost, match="removed"):
             asyncio.run(lose_a_row(server.address))
-        with pytest.raises(RowLost, match="removed"), server.keep(WORKERS, LLAMA) as kept:  # noqa: PT012
+        with (  # noqa: PT012
+            pytest.raises(RowLost, match="removed"),
+            server.keep(WORKERS, LLAMA, exclusive=True) as kept,
+        ):
             server.do(Remove("w1"))
             with suppress(RowLost):
                 kept.put(QWEN)
             kept.wait_lost()
+
+
+def test_a_lifespan_under_asyncio_is_not_cancelled_by_the_loss_of_its_row():
+    """The row returns instead."""
+
+    async def main():
+        config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+        async with (
+            catalog.aio.open_node(config, GPUS, ADMIN) as node,
+            node.keep(WORKERS, LLAMA) as kept,
+        ):
+            await node.do(Remove("w1"))
+            with suppress(RowLost):
+                await kept.put(LLAMA)
+            watch = node.watch(Workers())
+            while not await anext(watch):
+                pass
+            assert watch.connected
+
+    asyncio.run(main())

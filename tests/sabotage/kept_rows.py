@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from catalog.cluster import expiry
 from catalog.node import keeper
-from catalog.store.leases import HolderCommand
+from catalog.store.leases import HolderCommand, ReleaseRow
 from catalog.store.shared_runs import SharedRuns
 from catalog.store.topics import KEY
 from tests.sabotage.rows import Named, broken
@@ -17,6 +17,18 @@ QUERIES = "tests/catalog/test_queries.py::test_"
 def any_write_extends_a_kept_row(patch):
     """A scheduler's writes keep the row of a dead worker alive."""
     patch.setattr(expiry, "period_index", lambda db, table, key: db[table].index_of(KEY, key))
+
+
+@broken(Named(f"{KEEP}others_do_not_keep_the_row_of_a_dead_holder_alive"))
+def any_write_creates_a_kept_row(patch):
+    """A scheduler's write brings a dead worker back."""
+    patch.setattr("catalog.store.store.require_holder", lambda *_: None)
+
+
+@broken(Named(f"{KEEP}workers_share_a_row_until_the_last_one_ends"))
+def first_sharer_removes_the_row(patch):
+    """The end of one worker unlists the others."""
+    patch.setattr(ReleaseRow, "_other_sharers", lambda *_: ())
 
 
 @broken(Named(f"{KEEP}a_holder_that_is_cut_off_ends_before_its_successor_begins"))

@@ -32,10 +32,10 @@ def test_the_example_passes_the_public_simulation():
     """A worker that was claimed is not free, until it is offered again."""
 
     async def work(node):
-        await node.do(Offer(Worker(node.name, node.name)))
-        with suppress(Refused):  # the row may have expired meanwhile
-            claimed = await node.do(Claim(node.name, "job"))
-            assert claimed == Worker(node.name, node.name, "job")
+        async with node.keep(WORKERS, Worker(node.name, node.name)):
+            with suppress(Refused):  # the row may have expired meanwhile
+                claimed = await node.do(Claim(node.name, "job"))
+                assert claimed == Worker(node.name, node.name, "job")
 
     counts = simulate(GPUS, workload=work, seeds=[0], seconds=20)
 
@@ -83,7 +83,8 @@ class Observer:
         if applied.ok:
             self.counts["claims"] += 1
             assert applied.value.job == job
-            await agent.do(Offer(Worker(applied.value.name, "h100")))
+            with suppress(Refused):  # the worker may be gone
+                await agent.do(Offer(Worker(applied.value.name, "h100")))
 
 
 @pytest.mark.parametrize("seed", [4])

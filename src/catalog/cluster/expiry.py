@@ -79,7 +79,7 @@ class Expiry:
             table = db.tables.get(name)
             for key, number in numbers.items():
                 holder = None if table is None else holder_of(db, table, key)
-                is_own = holder and (holder.client, holder.number) == (request.client, number)
+                is_own = holder and holder.includes(request.client, number)
                 if not (table and is_own and self._clocks[table].renew(key, now=now)):
                     lost.append(number)
         return tuple(lost)

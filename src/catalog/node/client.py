@@ -24,6 +24,7 @@ from catalog.cluster import backup_file
 from catalog.cluster.requests import Info, Member, Members
 from catalog.errors import Indeterminate, NoLeader, ServersNeeded, Unavailable
 from catalog.node.keeper import Keeper, KeptRow
+from catalog.rpc.forward import STALE_POLL_SECONDS
 from catalog.rpc.request import Consistency, Request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Command
@@ -93,22 +94,27 @@ class Registry(ABC):
         result: T = (await self.ask(Write(command))).result()
         return result
 
-    def keep(self, table: Table[T], row: T) -> AbstractAsyncContextManager[KeptRow[T]]:
+    def keep(
+        self, table: Table[T], row: T, *, exclusive: bool = False
+    ) -> AbstractAsyncContextManager[KeptRow[T]]:
         """Write a row that expires, renew it while the block runs, and remove it at the end.
 
         async with registry.keep(WORKERS, Worker("w1", "h100")) as kept:
             await serve()
 
-        The row is written by the table's `on_keep` command. Only this block extends its life, and
-        one request renews all rows of this client. The block begins when the row has no other
-        holder, and a leader has answered; until then it waits, and logs why.
+        The block begins when the table's `on_keep` command has written the row; until then it
+        waits, and logs why. It outlasts any outage, and writes the row again if that is gone;
+        `kept.lost` says whether it may be. Blocks with the same key share the row, as the workers
+        of a web server do: each writes it at its start, and the last one removes it.
+
+        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
 
         Raises:
             Refused: the command has refused the row.
-            RowLost: the block was cancelled, because the row may expire, or a command removed it.
+            RowLost: an exclusive block was cancelled, because its row may be gone.
 
         """
-        return self._keeper.keep(table, row)
+        return (self._keeper.keep_exclusively if exclusive else self._keeper.keep)(table, row)
 
     @cached_property
     def _keeper(self) -> Keeper:
@@ -161,11 +167,12 @@ class Registry(ABC):
         consistency: Consistency | None = None,
         max_stale: float | None = None,
         datacenter: str | None = None,
-    ) -> AsyncIterator[T]:
+    ) -> Results[T]:
         """Return an iterator over the result of a query: the present one, then each new one.
 
-        Results between two steps of the iterator are skipped. While no server answers, it waits.
-        The options are those of `read`; `consistency` concerns only the first result.
+        Results between two steps of the iterator are skipped. While no server answers, it waits,
+        and its `connected` is false. The options are those of `read`; `consistency` concerns only
+        the first result.
         """
         return Results(self, _request(query, consistency, max_stale, datacenter))
 
@@ -273,6 +280,8 @@ class Results(AsyncIterator[T], Generic[T]):
         self._registry = registry
         self._query = query
         self._last: Reply[T] | None = None
+        self.connected = False
+        """True if a server with a leader has answered the last request."""
 
     async def __anext__(self) -> T:
         pause = pauses(*WATCH_PAUSE_SECONDS, self._registry.random)
@@ -282,8 +291,10 @@ class Results(AsyncIterator[T], Generic[T]):
             except ServersNeeded:
                 raise
             except Unavailable:
+                self.connected = False
                 await trio.sleep(next(pause))
                 continue
+            self.connected = self._last.known_leader
             if last is None or last.value != self._last.value:
                 return self._query.own_value(self._last)
 
@@ -292,7 +303,8 @@ class Results(AsyncIterator[T], Generic[T]):
         if self._last is None:
             return await ask(query)
         index = self._last.index
-        wait, stale = min(query.wait, WATCH_SECONDS_MAX), Consistency.STALE
+        longest = WATCH_SECONDS_MAX if self.connected else STALE_POLL_SECONDS
+        wait, stale = min(query.wait, longest), Consistency.STALE
         reply = await ask(evolve_unchecked(query, after=index, wait=wait, consistency=stale))
         if reply.index >= index:
             return reply

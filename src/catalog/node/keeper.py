@@ -1,8 +1,9 @@
 """The holder's side of `Registry.keep`; `catalog.store.leases` has the servers' side.
 
 The leader removes a row no sooner than its time to live after it has received the last renewal. So
-the holder counts from the moment at which it *sent* that renewal, and gives the row up a little
-earlier (Chubby's session lease; Burrows 2006, section 2.8).
+the holder counts from the moment at which it *sent* that renewal, and counts the row as lost a
+little earlier (Chubby's session lease; Burrows 2006, section 2.8). An exclusive block then ends.
+Any other goes on renewing, and writes its row again if the leader says that it is gone.
 """
 
 # ruff: noqa: SLF001 - `Keeper` and `KeptRow` are one unit
@@ -12,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
 from math import inf
 from random import Random
@@ -22,13 +24,15 @@ import trio
 
 from catalog.errors import CatalogError, Indeterminate, RowLost, Unavailable
 from catalog.rpc.request import Ask
-from catalog.store.command import Applied, Command
-from catalog.store.leases import HELD, CheckHolder, HoldRow, ReleaseRow, RenewRows
+from catalog.store.command import Applied, Command, Refusal, Refused
+from catalog.store.leases import HELD, SHARED, CheckHolder, HoldRow, ReleaseRow, RenewRows, ShareRow
 from catalog.store.table import Table
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 from quorumkit.backoff import pauses
 from quorumkit.leased import Leased
+from quorumkit.nursery import background_task
+from quorumkit.outage import Outage
 
 log = logging.getLogger("catalog")
 
@@ -49,45 +53,52 @@ ROWS_PER_REQUEST_MAX: Final = 2000
 """A client with more rows renews them in several requests, because the size of one is limited."""
 PAUSED: Final = "this process was paused or busy"
 """The reason for a late renewal if no request has failed."""
+REMOVED: Final = "it has expired, or a command has removed it"
 
 
-class KeptRow(Leased, Generic[Row]):
+class KeptRow(Generic[Row]):
     """A row that this program holds; `Registry.keep` gives it to its block."""
 
-    def __init__(self, keeper: Keeper, table: Table[Row], key: str) -> None:
-        super().__init__(inf)
+    def __init__(self, keeper: Keeper, table: Table[Row], row: Row) -> None:
         self.table = table
-        self.key = key
+        self.key = table.key_of(row)
         self._keeper = keeper
-        self._number = 0
+        self._command = _command_of(table)(row)
+        """Writes the latest row of this block."""
+        self._number = next(keeper.numbers)
         """See `Holder.number`."""
         self._ttl = inf
-        self._scope = trio.CancelScope()
+        self._lease = Leased(inf)
+        self._removed = trio.Event()
         self._block_ended = trio.Event()
         self._reason = ""
 
+    def seconds_left(self) -> float:
+        """Return the time for which the row will not expire, even without another renewal."""
+        return self._lease.seconds_left()
+
     @property
     def lost(self) -> str:
-        """The reason why others may have the row by now; empty as long as it is ours."""
+        """The reason why the row may be gone at present; empty while it is kept."""
         if self.seconds_left():
             return ""
         reason = self._reason or f"it was not renewed in time: {self._keeper.problem}"
-        return f"row {self.key!r} of table {self.table.name!r} is not kept any more; {reason}"
+        return f"row {self.key!r} of table {self.table.name!r} is not kept; {reason}"
 
     def check(self) -> None:
-        """Raise `RowLost` after a loss. A thread, which cannot be cancelled, must call this."""
+        """Raise `RowLost` while the row is `lost`. An exclusive block in a thread needs this."""
         if lost := self.lost:
             raise RowLost(lost)
 
     async def wait_lost(self) -> None:
-        """Wait for as long as the row is ours. This suits a block that has nothing else to do."""
+        """Wait until the row is lost for good. This suits a block that has nothing else to do."""
         await self._block_ended.wait()
 
     async def put(self, row: Row) -> None:
         """Replace the row, with the table's `on_keep` command. Raises the errors of `Registry.do`.
 
         Raises:
-            RowLost: the row is not ours any more, and was not changed.
+            RowLost: the row is `lost` at present, and was not changed.
             ValueError: the new row has another key.
 
         """
@@ -97,13 +108,32 @@ class KeptRow(Leased, Generic[Row]):
         steps = CheckHolder(*self._claim()), _command_of(self.table)(row)
         applied = await self._keeper.ask(Write(Transaction(steps)))
         if applied.parts and not applied.parts[0].ok:
-            self._lose("it has expired, or a command has removed it")
+            self._lose(REMOVED)
             self.check()
         applied.result()
+        self._command = steps[1]
 
     def _claim(self) -> tuple[str, str, str, int]:
         """Return the fields of a `HolderCommand`."""
         return self.table.name, self.key, self._keeper.client, self._number
+
+    def _extend(self, sent: float) -> None:
+        self._lease, self._reason = Leased(sent + SAFE_SHARE * self._ttl), ""
+
+    def _lose(self, reason: str) -> None:
+        self._keeper._kept.pop(self._number, None)
+        self._reason = reason
+        self._lease.end()
+        self._removed.set()
+
+
+class ExclusiveRow(Leased, KeptRow[Row]):
+    """A row with one holder. Its loss is final, and cancels the block."""
+
+    def __init__(self, keeper: Keeper, table: Table[Row], row: Row) -> None:
+        Leased.__init__(self, inf)
+        KeptRow.__init__(self, keeper, table, row)
+        self._scope = trio.CancelScope()
 
     def _extend(self, sent: float) -> None:
         if self.seconds_left():
@@ -135,9 +165,9 @@ class Keeper:
         """Why the latest renewal has not succeeded."""
         self._nursery = nursery
         self._random = random
-        self._numbers = count(1)
+        self.numbers = count(1)
         self._blocks: set[tuple[str, str]] = set()
-        """The table and the key of each block, also of those that still wait for their row."""
+        """The table and the key of each exclusive block, also of those that still wait."""
         self._kept: dict[int, KeptRow[Any]] = {}
         """The rows to renew, by their number."""
         self._pause: trio.CancelScope | None = None
@@ -146,12 +176,40 @@ class Keeper:
     @asynccontextmanager
     async def keep(self, table: Table[Row], row: Row) -> AsyncIterator[KeptRow[Row]]:
         """See `Registry.keep`."""
-        command, kept = _command_of(table)(row), KeptRow(self, table, table.key_of(row))
+        kept = KeptRow(self, table, row)
+        await self._take(kept)
+        try:
+            async with background_task(self._nursery, partial(self._write_again, kept)):
+                yield kept
+        finally:
+            kept._lose("its block or its connection has ended")
+            kept._block_ended.set()
+            await self._release(kept)
+
+    async def _write_again(self, kept: KeptRow[Any]) -> None:
+        """Write the row whenever the servers have lost it, until cancelled."""
+        outage = Outage()
+        while True:
+            await kept._removed.wait()
+            if outage.failed(kept._reason, trio.current_time()):
+                log.warning("%s. This program writes it again", kept.lost)
+            try:
+                await self._take(kept)
+            except CatalogError as error:  # a rule or a permission may change again
+                kept._reason = str(error)
+                await trio.sleep(RENEW_SHARE * kept._ttl)
+            else:
+                kept._removed, outage = trio.Event(), Outage()
+
+    @asynccontextmanager
+    async def keep_exclusively(self, table: Table[Row], row: Row) -> AsyncIterator[KeptRow[Row]]:
+        """See `Registry.keep`."""
+        kept = ExclusiveRow(self, table, row)
         while (table.name, kept.key) in self._blocks:  # noqa: ASYNC110 - as for other holders
             await trio.sleep(PAUSE_SECONDS[0])
         self._blocks.add((table.name, kept.key))
         try:
-            await self._take(kept, command)
+            await self._take(kept)
             with kept._scope:
                 yield kept
             kept.check()
@@ -166,16 +224,15 @@ class Keeper:
             if may_release:
                 await self._release(kept)
 
-    async def _take(self, kept: KeptRow[Any], command: Command[Any]) -> None:
+    async def _take(self, kept: KeptRow[Any]) -> None:
         """Write the row and become its holder; wait while it has another, or no leader answers."""
         is_held, last_problem = False, ""
         for pause in pauses(*PAUSE_SECONDS, self._random):
-            kept._number, sent = next(self._numbers), trio.current_time()
-            steps = command, HoldRow(*kept._claim())
+            sent = trio.current_time()
             try:
                 # Waiting for another holder only reads, so that it does not fill the log.
                 if not is_held or not await self._is_held_by_another(kept):
-                    applied = await self.ask(Write(Transaction(steps)))
+                    applied = await self._write(kept)
                     is_held = any(part.refusal == HELD for part in applied.parts)
                     if not is_held and self._begin(kept, applied, sent):
                         if last_problem:
@@ -189,8 +246,21 @@ class Keeper:
                 last_problem = problem
             await trio.sleep(pause)
 
+    async def _write(self, kept: KeptRow[Any]) -> Applied:
+        if not isinstance(kept, ExclusiveRow):
+            steps = kept._command, ShareRow(*kept._claim())
+            try:
+                applied = await self.ask(Write(Transaction(steps)))
+            except Refused as error:
+                applied = error.applied
+            if applied.refusal != Refusal.TOO_NEW:  # servers of 0.4 allow only one holder
+                return applied
+        kept._number = next(self.numbers)
+        return await self.ask(Write(Transaction((kept._command, HoldRow(*kept._claim())))))
+
     async def _is_held_by_another(self, kept: KeptRow[Any]) -> bool:
-        return (await self.ask(Write(CheckHolder(*kept._claim())))).refusal == HELD
+        refusal = (await self.ask(Write(CheckHolder(*kept._claim())))).refusal
+        return refusal == HELD or (refusal == SHARED and isinstance(kept, ExclusiveRow))
 
     def _begin(self, kept: KeptRow[Any], applied: Applied, sent: float) -> bool:
         """Begin to renew a row; return false if too little of its first period is left."""
@@ -223,7 +293,7 @@ class Keeper:
                 pause.deadline = min(pause.deadline, due)
         finally:
             self._pause = None
-            for kept in self._kept.values():
+            for kept in list(self._kept.values()):
                 kept._lose("its connection has ended")
 
     async def _renew(self, rows: list[KeptRow[Any]]) -> float:
@@ -248,6 +318,6 @@ class Keeper:
         lost = set(await self.ask(RenewRows(self.client, numbers)))
         for kept in rows:
             if kept._number in lost:
-                kept._lose("it has expired, or a command has removed it")
-            else:
+                kept._lose(REMOVED)
+            elif kept._number in self._kept:
                 kept._extend(sent)

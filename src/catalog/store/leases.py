@@ -6,8 +6,8 @@ no sooner than its time to live after its last write or renewal, and later if th
 or pauses. `catalog.cluster.expiry` runs the clock.
 
 A row that a client keeps with `Registry.keep` has a *holder*, which is recorded in a separate
-table. Only the holder can begin a new period for such a row. If a `put` by another client did so
-too, it would keep the row of a dead holder alive. `catalog.node.keeper` is the holder's side.
+table. Only the holder can create such a row, or begin a new period for it. Otherwise the writes of
+others would keep the row of a dead holder alive. `catalog.node.keeper` is the holder's side.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from collections.abc import Iterable, KeysView, Mapping
 from math import inf
 from typing import Any, ClassVar, Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from catalog.limits import check_name, check_text
 from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import Answerer, Request, request
-from catalog.store.command import Command, Refuse
+from catalog.store.command import Command, Refuse, tag_of
 from catalog.store.content import BaseTable, Store
 from catalog.store.table import Holder
 from catalog.store.topics import KEY
@@ -36,6 +36,10 @@ The pause doubles each time, from the first of these values up to the second.
 """
 HELD: Final = "held"
 """The code of the refusal for a row that has another holder."""
+SHARED: Final = "shared"
+"""The code with which `CheckHolder` says that other blocks share the row."""
+SHARERS_MAX: Final = 1024  # part of the replicated behaviour: it must not change
+"""The blocks that share one row. The oldest is forgotten, because killed processes never leave."""
 
 
 @frozen
@@ -96,9 +100,14 @@ class HolderCommand(Command[Any]):
     def _own_holder(self, db: Store) -> Holder | None:
         """Return the row's holder, if any; refuse if that is another client or a later attempt."""
         holder: Holder | None = db[self._tables(db)[1]].get(self.key)
-        if holder is not None and (holder.client != self.client or holder.number > self.number):
+        if holder is None or holder.includes(self.client, self.number):
+            return holder
+        if holder.client != self.client or holder.number > self.number:
             raise Refuse(f"row {self.key!r} has another holder", HELD)
         return holder
+
+    def _other_sharers(self, holder: Holder) -> tuple[tuple[str, int], ...]:
+        return tuple(one for one in holder.sharers if one != (self.client, self.number))
 
 
 @frozen
@@ -108,15 +117,35 @@ class HoldRow(HolderCommand):
     def apply(self, db: Store) -> float:
         """See `Command.apply`."""
         self._own_holder(db)
-        table, holders = self._tables(db)
+        ttl = self._ttl_of_row(db)
+        db[self._tables(db)[1]].put(Holder(self.key, self.client, self.number, ttl))
+        return ttl
+
+    def _ttl_of_row(self, db: Store) -> float:
+        table, _ = self._tables(db)
         row = db[table].get(self.key)
         if row is None:
             raise Refuse(f"the `on_keep` command of {self.table!r} must put row {self.key!r}")
         ttl = table.ttl(row) if table.ttl else None
         if ttl is None or not 0 < ttl < inf:
             raise Refuse(f"row {self.key!r} has the ttl {ttl}, and a kept row needs some seconds")
-        db[holders].put(Holder(self.key, self.client, self.number, float(ttl)))
         return float(ttl)
+
+
+@frozen
+class ShareRow(HoldRow):
+    """Like `HoldRow`, but further blocks may share the row. A renewal by any of them keeps it."""
+
+    def apply(self, db: Store) -> float:
+        """See `Command.apply`."""
+        holders, ttl = db[self._tables(db)[1]], self._ttl_of_row(db)
+        old = holders.get(self.key) or Holder(self.key, "", 0, ttl)
+        if old.client:
+            raise Refuse(f"row {self.key!r} has an exclusive holder", HELD)
+        sharers = (*self._other_sharers(old), (self.client, self.number))[-SHARERS_MAX:]
+        # The new number begins a new period, even if nothing else has changed.
+        holders.put(Holder(self.key, "", old.number + 1, max(ttl, old.ttl), sharers))
+        return ttl
 
 
 @frozen
@@ -127,22 +156,43 @@ class CheckHolder(HolderCommand):
 
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
+        holder = db[self._tables(db)[1]].get(self.key)
+        if holder and holder.sharers and not holder.includes(self.client, self.number):
+            raise Refuse(f"other blocks share row {self.key!r}", SHARED)
         if self._own_holder(db) is None:
             raise Refuse(f"row {self.key!r} has no holder")
 
 
 @frozen
 class ReleaseRow(HolderCommand):
-    """Remove a row, if the client holds it."""
+    """Remove a row, if the client holds it and no other block shares it."""
 
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
-        if self._own_holder(db) is not None:
-            db[db.tables[self.table]].delete(self.key)
+        table, holders = self._tables(db)
+        if (holder := self._own_holder(db)) is None:
+            return
+        if others := self._other_sharers(holder):
+            db[holders].put(evolve(holder, sharers=others))
+        else:
+            db[table].delete(self.key)
 
 
-HOLDER_COMMANDS: Final = (HoldRow, CheckHolder, ReleaseRow)
+HOLDER_COMMANDS: Final = (HoldRow, ShareRow, CheckHolder, ReleaseRow)
 """Only a registry that uses `Table.on_keep` has these commands."""
+
+
+def require_holder(table: BaseTable[Any, Any], db: Store, old: Any, new: Any) -> None:
+    """Refuse a new row unless its holder writes it. This is a trigger of each kept table."""
+    assert table.holders is not None
+    # Servers of 0.4 lack this rule. It begins with `ShareRow`, which the cluster records once all
+    # servers have it, so that old entries keep their effect.
+    has_rule = db.active and tag_of(ShareRow) in db.active and _is_active(db, table.holders)
+    if old is not None or not has_rule or table.ttl is None or table.ttl(new) is None:
+        return
+    held = [(one.table, one.key) for one in db.commands if isinstance(one, HoldRow)]
+    if (table.name, key := table.key_of(new)) not in held:
+        raise Refuse(f"table {table.name!r} has no row {key!r}, and only `keep` can create it")
 
 
 def _is_active(db: Store, table: BaseTable[Any, Any]) -> bool:

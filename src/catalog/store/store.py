@@ -24,6 +24,7 @@ from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
+from catalog.store.leases import require_holder
 from catalog.store.query import Query, request_for
 from catalog.store.restore import PENDING_RESTORE
 from catalog.store.schema import Declarations, FeatureSet, check_result
@@ -319,6 +320,9 @@ class ReplicatedStore(Store):
         for _, table in sorted(self.tables.items()):
             is_recorded = self.active is None or stored_key(table.name) in self.active
             if is_recorded and self.version(self.feature_of(table)):
+                if table.holders is not None:
+                    rule = partial(require_holder, table)
+                    self._change_triggers.setdefault(table, []).append(rule)
                 for other, trigger in table.change_triggers:
                     self._change_triggers.setdefault(other, []).append(trigger)
                 for other, trigger in table.commit_triggers:

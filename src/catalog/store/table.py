@@ -73,6 +73,12 @@ class Holder:
     """Counts the client's attempts to take a row, so that a delayed one cannot undo a later one."""
     ttl: float
     """The time to live that the holder relies on. Writes of others do not change it."""
+    sharers: tuple[tuple[str, int], ...] = ()
+    """The client and the number of each block that shares the row. `client` is then empty."""
+
+    def includes(self, client: str, number: int) -> bool:
+        """Return whether this block holds the row, alone or with others."""
+        return (client, number) in ((self.client, self.number), *self.sharers)
 
 
 class Rows(Content[Row]):
@@ -355,7 +361,8 @@ class Table(BaseTable[Row, Rows[Row]]):
         """Declare the command with which `Registry.keep` writes a row; use it as a decorator.
 
         The command takes the row as its only argument. It puts the row, or raises `Refuse`. So a
-        kept row passes the same checks, permissions and triggers as any other.
+        kept row passes the same checks, permissions and triggers as any other. Others may change
+        or delete a row of this table, but only `keep` can create one that expires.
         """
         if self.ttl is None:
             raise ValueError(f"the rows of table {self.name!r} do not expire: give it a `ttl`")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from time import time_ns
@@ -40,38 +40,53 @@ PROGRAM = uuid4().hex[:8]
 """With the process ID it names this process, also among containers."""
 
 
+class Listing(int):
+    """The index at which the catalog has got a service of `Catalog.registered`."""
+
+    connected = True
+    """False from the loss of the agent until the service is registered again."""
+
+
 @asynccontextmanager
-async def open_registration(registry: Registry, service: Service) -> AsyncIterator[int]:
+async def open_registration(registry: Registry, service: Service) -> AsyncIterator[Listing]:
     """Register a service until the block ends; yield the index at which the catalog has it."""
     owner = f"{time_ns():020}-{uuid4().hex[:8]}-{PROGRAM}.{os.getpid()}"
     request = Register(service, keep=registry.is_remote, owner=owner)
-    refused = False
+    refused, listing = False, Listing()
+
+    def report(*, connected: bool) -> None:
+        listing.connected = connected
+
     try:
-        async with background_task(registry.nursery, partial(_hold, registry, request)):
+        async with background_task(registry.nursery, partial(_hold, registry, request, report)):
             try:
-                index = await registry.ask(request)
+                listing = Listing(await registry.ask(request))
             except ValueError:
                 refused = True  # after any other error the agent may have it, and would keep it
                 raise
-            yield index
+            yield listing
     finally:
         if not refused:
             await _deregister(registry, service.id, owner)
 
 
-async def _hold(registry: Registry, request: Register) -> None:
+async def _hold(registry: Registry, request: Register, report: Callable[..., None]) -> None:
     """Show the agent that this process lives; register again after each lost connection."""
     hold = Hold(request.service.id, request.owner)
     with suppress(CatalogError, ValueError):
         await registry.ask(hold)
+    again = partial(_register_again, registry, request, report)
     while True:
+        report(connected=False)
         await trio.sleep(registry.random.uniform(*HOLD_PAUSE_SECONDS))
-        async with background_task(registry.nursery, partial(_register_again, registry, request)):
+        async with background_task(registry.nursery, again):
             with suppress(CatalogError, ValueError):
                 await registry.ask(hold)
 
 
-async def _register_again(registry: Registry, request: Register) -> None:
+async def _register_again(
+    registry: Registry, request: Register, report: Callable[..., None]
+) -> None:
     pause, outage = pauses(*REGISTER_PAUSE_SECONDS, registry.random), Outage()
     while True:
         try:
@@ -81,6 +96,7 @@ async def _register_again(registry: Registry, request: Register) -> None:
                 log.warning("service %r is not registered yet: %s", request.service.id, error)
             await trio.sleep(next(pause))
         else:
+            report(connected=True)
             if outage.ended():
                 log.warning("service %r is registered again", request.service.id)
             return
