@@ -20,7 +20,7 @@ from examples.gpus import GPUS, Claim, Worker, Workers, stay_listed
 EXAMPLE = Path(gpus.__file__)
 
 RUN_A_WORKER = """
-import asyncio
+import asyncio, sys
 from catalog import AgentConfig
 from catalog.aio import connect_node, open_node
 from examples.gpus import GPUS, Claim, Workers, main
@@ -36,24 +36,18 @@ async def run():
             worker.cancel()
 
 asyncio.run(run())
+print(*sorted(sys.modules))
 """
 
-RUN_UNDER_TRIO = """
-import sys, trio
-from catalog import AgentConfig, connect_node, open_node
-from examples.gpus import GPUS, Claim, Worker, Workers, stay_listed
+RUN_IN_A_THREAD = """
+import sys
+from catalog import AgentConfig
+from catalog.blocking import connect_node, open_node
+from examples.gpus import GPUS, WORKERS, Claim, Worker
 
-async def run():
-    async with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
-        async with connect_node(server.address) as client, trio.open_nursery() as nursery:
-            nursery.start_soon(stay_listed, client, Worker("w", "h100"))
-            async for free in client.watch(Workers(free="h100")):
-                if free:
-                    break
-            assert "w" == (await client.do(Claim("h100", "train"))).name
-            nursery.cancel_scope.cancel()
-
-trio.run(run)
+with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
+    with connect_node(server.address) as client, client.keep(WORKERS, Worker("w", "h100")):
+        assert "w" == client.do(Claim("h100", "train")).name
 print(*sorted(sys.modules))
 """
 
@@ -71,17 +65,10 @@ def test_it_is_short_and_uses_only_public_names():
 
 
 @pytest.mark.long
-def test_a_server_a_worker_and_a_client_run_on_sockets():
-    """The worker is the example's `main`, under asyncio."""
-    subprocess.run(
-        [sys.executable, "-c", RUN_A_WORKER], timeout=60, check=True, cwd=EXAMPLE.parent.parent
-    )
-
-
-@pytest.mark.long
-def test_a_process_that_runs_it_loads_no_feature():
-    """The kernel needs nothing of the standard registry. Only `catalog.aio` imports both."""
-    line = [sys.executable, "-c", RUN_UNDER_TRIO]
+@pytest.mark.parametrize("program", [RUN_A_WORKER, RUN_IN_A_THREAD], ids=["asyncio", "threads"])
+def test_a_process_that_runs_it_loads_no_feature(program):
+    """A server, a worker and a client run on sockets, with nothing of the standard registry."""
+    line = [sys.executable, "-c", program]
     done = subprocess.run(
         line, capture_output=True, text=True, timeout=60, check=False, cwd=EXAMPLE.parent.parent
     )

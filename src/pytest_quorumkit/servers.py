@@ -171,7 +171,7 @@ async def _open_nodes(
     what: Sequence[Any], count: int, options: dict[str, Any]
 ) -> AsyncIterator[_Package]:
     from catalog import Feature, aio, blocking, testing  # noqa: PLC0415 - a class needs none of it
-    from catalog.features.kv.held import ended  # noqa: PLC0415 - as above
+    from catalog.facades import ended  # noqa: PLC0415 - as above
 
     if not what or not all(isinstance(one, Feature) for one in what):
         raise TypeError("give `quorum_cluster` one class (not an object of it), or features")

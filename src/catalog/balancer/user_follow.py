@@ -11,7 +11,7 @@ import trio
 
 import catalog
 from catalog.balancer.balancer import Balancer
-from catalog.features.kv.held import ended
+from catalog.facades import ended
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers
 from quorumkit.bridge.portal import Portal, with_portal

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
-from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from catalog.errors import SessionLost
 from catalog.features.kv.locks import Held, Lease, LiveSession
 from catalog.features.kv.values import FencingToken
 from quorumkit.bridge.callers import C, Facade
-from quorumkit.bridge.portal import Ended
 
 L = TypeVar("L", bound=Lease)
 
@@ -50,8 +49,3 @@ class SessionFacade(LeaseFacade[C, LiveSession]):
     def id(self) -> str:
         """See `LiveSession.id`."""
         return self.inner.id
-
-
-def ended(error: Ended) -> CatalogError:
-    """Return the error for a call that was running, or came, when the connection ended."""
-    return Indeterminate(error.reason) if error.in_doubt else NoServers(error.reason)

@@ -1,19 +1,4 @@
-"""The catalog for synchronous code: the same methods, each returns when it is done.
-
-    with catalog.blocking.connect("127.0.0.1:8300") as registry:
-        registry.put("greeting", b"hello")
-        with registry.registered(Service("web", port=8080)):
-            with within(30.0, registry.lock("jobs/nightly")) as held:
-                work(held.token)
-                held.check()
-
-Any thread may call. One thread runs trio, for all connections of this process. It renews sessions
-and updates subscriptions while the caller does other work.
-
-Threads cannot be cancelled, so a block continues when its lock is lost. `held.lost` then gives the
-reason, and both `held.check()` and the end of the block raise `SessionLost`. There are no default
-timeouts: `within` limits entering a block, and `fail_after` limits all calls inside it.
-"""
+"""The classes that every registry has, for threads. This module loads no feature."""
 
 from __future__ import annotations
 
@@ -21,17 +6,13 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
 
 import quorum.blocking
-from catalog import agent, api, standard
-from catalog.features.kv import locks
-from catalog.features.kv.held import HeldFacade, SessionFacade, ended
-from catalog.features.services import subscription as services
-from catalog.features.services.values import Change, View
-from catalog.node import client, keeper, remote, replicated, running, server
+from catalog.facades import KeptRowFacade, MemberFacade, ended
+from catalog.node import client, remote, replicated, running, server
 from catalog.node import open as opening
 from catalog.node.leader_work import adapted_feature
 from catalog.rpc.request import Consistency, Request
@@ -42,44 +23,25 @@ from catalog.store.query import Query
 from catalog.store.table import Table
 from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
-from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
+from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
-    ThreadIterator,
     ThreadWatch,
     blocking,
     context,
-    fail_after,
     opener,
     opener_with_functions,
-    within,
 )
 from quorumkit.bridge.user_functions import Adapt
-
-__all__ = [
-    "Agent",
-    "Catalog",
-    "Held",
-    "KeptRow",
-    "LiveSession",
-    "Registry",
-    "RunningNode",
-    "RunningServer",
-    "Subscription",
-    "connect",
-    "connect_node",
-    "fail_after",
-    "open_catalog",
-    "open_node",
-    "open_replica",
-    "within",
-]
 
 T = TypeVar("T")
 V = TypeVar("V")
 C = TypeVar("C")
 if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
     import typing_extensions
+
+    from catalog.features.services import subscription as services
+    from catalog.features.services.values import Change, View
 
     R_co = typing_extensions.TypeVar(
         "R_co", bound=client.Registry, default=client.Registry, covariant=True
@@ -88,34 +50,8 @@ else:
     R_co = TypeVar("R_co", bound=client.Registry, covariant=True)
 
 
-class Held(HeldFacade[ThreadCallers]):
-    """A key that is held; see `catalog.Held`."""
-
-    write = blocking(locks.Held.write)
-
-
-class LiveSession(SessionFacade[ThreadCallers]):
-    """A session that is renewed; see `catalog.LiveSession`."""
-
-    lock = context(locks.LiveSession.lock, Held)
-    slot = context(locks.LiveSession.slot, Held)
-
-
-class KeptRow(Facade[ThreadCallers, keeper.KeptRow[T]], Generic[T]):
+class KeptRow(KeptRowFacade[ThreadCallers, T]):
     """A row that this program holds; see `catalog.KeptRow`."""
-
-    @property
-    def lost(self) -> str:
-        """The reason why others may have the row by now; empty as long as it is ours."""
-        return self.inner.lost
-
-    def check(self) -> None:
-        """Raise `RowLost` after a loss. Call it before each step that needs the row."""
-        self.inner.check()
-
-    def seconds_left(self) -> float:
-        """Return the time for which the row is certainly ours, even without another renewal."""
-        return self.inner.seconds_left()
 
     def put(self, row: T) -> None:
         """See `catalog.KeptRow.put`."""
@@ -126,7 +62,7 @@ class KeptRow(Facade[ThreadCallers, keeper.KeptRow[T]], Generic[T]):
         self.callers.run(self.inner.wait_lost, writes=False)
 
 
-class Subscription(ThreadIterator[V | C], Generic[V, C]):
+class Subscription(ThreadWatch[V | C], Generic[V, C]):
     """An iterator over the updates of a subscription; see `catalog.Subscription`."""
 
     def __init__(self, callers: ThreadCallers, inner: BaseSubscription[Any, V, C]) -> None:
@@ -142,11 +78,6 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
     def age(self) -> float:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
         return self._callers.wait(immediate(lambda: self._subscription.age))
-
-    @property
-    def connected(self) -> bool:
-        """True if the last request was answered."""
-        return self._subscription.connected
 
     @property
     def known(self) -> bool:
@@ -166,7 +97,7 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
         return self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
 
-_subscribe: Callable[..., AbstractContextManager[Subscription[Any, Any]]] = context(
+open_subscription: Callable[..., AbstractContextManager[Subscription[Any, Any]]] = context(
     lambda registry, *what: registry.subscribe(*what), Subscription
 )
 _keep: Callable[..., AbstractContextManager[KeptRow[Any]]] = context(
@@ -251,7 +182,7 @@ class Registry(Facade[ThreadCallers, R_co]):
         self, table: BaseTable[T, Any], index: str = "", value: str = "", /
     ) -> AbstractContextManager[Subscription[tuple[T, ...], RowChange[T]]]:
         """See `catalog.Registry.subscribe`."""
-        return _subscribe(self, table, index, value)
+        return open_subscription(self, table, index, value)
 
     members = blocking(client.Registry.members, writes=False)
     info = blocking(client.Registry.info, writes=False)
@@ -301,26 +232,10 @@ class RunningServer(Facade[ThreadCallers, server.RunningServer]):
     outage = blocking(as_async(server.RunningServer.outage), writes=False)
 
 
-class _Member:
+class Member(MemberFacade):
     """What `RunningNode` and `Agent` have in common."""
 
     callers: ThreadCallers
-    inner: Any
-
-    @property
-    def name(self) -> str:
-        """See `catalog.RunningNode.name`."""
-        return self._node.name
-
-    @property
-    def address(self) -> str:
-        """See `catalog.RunningNode.address`."""
-        return self._node.address
-
-    @property
-    def address_wan(self) -> str | None:
-        """See `catalog.RunningNode.address_wan`."""
-        return self._node.address_wan
 
     @property
     def left(self) -> Event:
@@ -332,10 +247,6 @@ class _Member:
         """See `catalog.RunningNode.raft`."""
         raft = self._node.raft
         return None if raft is None else quorum.blocking.Server(self.callers, raft)
-
-    @property
-    def _node(self) -> running.RunningNode | agent.Agent:
-        return self.inner  # type: ignore[no-any-return]
 
     def is_ready(self) -> bool:
         """See `catalog.RunningNode.is_ready`."""
@@ -358,7 +269,7 @@ class _Member:
         return self.callers.wait(immediate(self._node.renew_certificates))
 
 
-class RunningNode(_Member, Registry[running.RunningNode]):
+class RunningNode(Member, Registry[running.RunningNode]):
     """A node in this process; see `catalog.RunningNode`. Made by `open_node`."""
 
     inner: running.RunningNode
@@ -372,78 +283,7 @@ class RunningNode(_Member, Registry[running.RunningNode]):
     statistics = blocking(as_async(running.RunningNode.statistics), writes=False)
 
 
-class Catalog(Registry[api.Catalog]):
-    """The methods of `catalog.Catalog`; made by `connect`."""
-
-    def at(self, datacenter: str) -> Catalog:
-        """See `catalog.Catalog.at`."""
-        return Catalog(self.callers, self.inner.at(datacenter))
-
-    def with_token(self, secret: str) -> Catalog:
-        """See `catalog.Catalog.with_token`."""
-        return Catalog(self.callers, self.inner.with_token(secret))
-
-    @overload
-    def subscribe(self, name: str) -> AbstractContextManager[Subscription[View, Change]]: ...
-    @overload
-    def subscribe(
-        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
-    ) -> AbstractContextManager[Subscription[tuple[T, ...], RowChange[T]]]: ...
-    def subscribe(
-        self, name: str | BaseTable[Any, Any], index: str = "", value: str = ""
-    ) -> AbstractContextManager[Subscription[Any, Any]]:
-        """See `catalog.Catalog.subscribe`."""
-        return _subscribe(self, name, index, value)
-
-    register = blocking(api.Catalog.register)
-    deregister = blocking(api.Catalog.deregister)
-    drain = blocking(api.Catalog.drain)
-    maintain = blocking(api.Catalog.maintain)
-    register_check = blocking(api.Catalog.register_check)
-    deregister_check = blocking(api.Catalog.deregister_check)
-    heartbeat = blocking(api.Catalog.heartbeat)
-    lookup = blocking(api.Catalog.lookup, writes=False)
-    wait_change = blocking(api.Catalog.wait_change, writes=False)
-    services = blocking(api.Catalog.services, writes=False)
-    nodes = blocking(api.Catalog.nodes, writes=False)
-    get = blocking(api.Catalog.get, writes=False)
-    keys = blocking(api.Catalog.keys, writes=False)
-    items = blocking(api.Catalog.items, writes=False)
-    put = blocking(api.Catalog.put)
-    delete = blocking(api.Catalog.delete)
-    transact = blocking(api.Catalog.transact)
-    create_session = blocking(api.Catalog.create_session)
-    renew_session = blocking(api.Catalog.renew_session)
-    destroy_session = blocking(api.Catalog.destroy_session)
-    sessions = blocking(api.Catalog.sessions, writes=False)
-    acquire = blocking(api.Catalog.acquire)
-    release = blocking(api.Catalog.release)
-    leader = blocking(api.Catalog.leader, writes=False)
-
-    registered = context(api.Catalog.registered, no_facade)
-    session = context(api.Catalog.session, LiveSession)
-    lock = context(api.Catalog.lock, Held)
-    semaphore = context(api.Catalog.semaphore, Held)
-    elected = context(api.Catalog.elected, Held)
-    subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
-
-
-class Agent(_Member, Catalog):
-    """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
-
-    inner: agent.Agent
-
-    @property
-    def server(self) -> quorum.blocking.Server | None:
-        """See `catalog.Agent.server`."""
-        return self.raft
-
-    def statistics(self) -> agent.AgentStatistics:
-        """See `catalog.Agent.statistics`."""
-        return self.callers.wait(immediate(self.inner.statistics))
-
-
-def _adapted(argument: Any, adapt: Adapt) -> Any:
+def adapt_argument(argument: Any, adapt: Adapt) -> Any:
     """Prepare an argument of `open_node`, so that the leader's work gets our `RunningServer`."""
     return adapted_feature(
         argument, adapt, lambda portal, inner: RunningServer(ThreadCallers(portal, ended), inner)
@@ -451,7 +291,5 @@ def _adapted(argument: Any, adapt: Adapt) -> Any:
 
 
 connect_node = opener(remote.connect_node, Registry, ended)
-open_node = opener_with_functions(opening.open_node, RunningNode, ended, _adapted)
-connect = opener(api.connect, Catalog, ended)
-open_catalog = opener_with_functions(standard.open_catalog, Agent, ended, _adapted)
+open_node = opener_with_functions(opening.open_node, RunningNode, ended, adapt_argument)
 open_replica = opener(replicated.open_replica, quorum.blocking.Replica, make_error)
