@@ -20,6 +20,7 @@ from quorum.cli.app import main
 from quorum.net.framing import MAGIC, PREFIX, frame
 from quorum.objects.commands import encode
 from quorum.remote import protocol, service
+from tests.quorum.disk_cluster import until
 from tests.quorum.net.test_tls import Issuer
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
