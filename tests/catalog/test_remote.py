@@ -10,20 +10,18 @@ from catalog.cluster.requests import Info
 from catalog.extend import Request
 from catalog.features.local.requests import Deregister
 from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
+from catalog.rpc.connections import Connections
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.identity import ClusterIdentity
 
 
-class Servers:
+class Servers(Connections):
     """Connections to servers that tell everybody their peers, and nobody the members."""
 
     def __init__(self, *ports: int) -> None:
         self.ports = ports
         self.asked = []
         self.identity = ClusterIdentity()
-
-    def in_doubt(self, _address) -> bool:
-        return False
 
     async def wait_end(self, _address) -> None:
         await trio.sleep_forever()
