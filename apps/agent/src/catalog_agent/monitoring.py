@@ -12,7 +12,8 @@ from cattrs import Converter
 
 from catalog import Catalog
 from catalog.cluster.operator import Health, ServerHealth
-from catalog.errors import CatalogError
+from catalog.errors import CatalogError, ProtocolError
+from catalog_agent.features.history.polled_overview import poll_overview
 from catalog_agent.features.history.requests import Overview, OverviewReport
 from quorumkit.addresses import format_address
 
@@ -27,7 +28,10 @@ async def load_overview(catalog: Catalog, request: Overview) -> dict[str, Any]:
 
     Each node also has `endpoint`: its address with the port, if that is known.
     """
-    report = await catalog.ask(request)
+    try:
+        report = await catalog.ask(request)
+    except ProtocolError:  # the servers do not know the request
+        report = await poll_overview(catalog, request)
     health: dict[str, ServerHealth] = {}
     if report.operator and report.leader is not None:
         with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(CatalogError):
@@ -66,7 +70,7 @@ def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[di
                 "name": node.name,
                 "role": role,
                 "voter": one.voter if one else not health and role != "left",
-                "term": report.term if role == "leader" else one and one.term,
+                "term": report.term if role == "leader" and report.term else one and one.term,
                 "lag": last - one.last_index if one and one.last_index else None,
                 "contact": one and one.contact,
             }

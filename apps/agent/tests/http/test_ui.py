@@ -16,7 +16,7 @@ from benchmarks.browser import (
     open_browser,
     open_servers,
 )
-from catalog import AgentConfig, blocking
+from catalog import AgentConfig, Service, TtlCheck, blocking
 from examples.gpus import GPUS, WORKERS, Claim, Worker
 from tests.catalog.balancer.conftest import wait_until
 
@@ -175,6 +175,24 @@ def test_the_rows_of_a_custom_registry_are_live(visit, tmp_path):
             page.get_by_label("Where").press("Enter")
             expect(rows).to_contain_text("1 row")
         assert agent.api.get("tables/workers (holders)").status_code == 404
+
+
+def test_the_first_view_works_with_servers_of_the_library(visit, tmp_path):
+    """They have no history, but the page follows their members and services."""
+    config = AgentConfig(
+        "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"
+    )
+    with blocking.open_catalog(config) as node, ExitStack() as stack:
+        agent = PageAgent(tmp_path, "c1", f'join = ["{node.address}"]\n')
+        stack.callback(agent.api.close)
+        stack.callback(agent.kill)
+        wait_until(lambda: _answers(agent))
+        page = visit(agent, "cluster", token="")
+        expect(panel(page, "Servers")).to_contain_text("leader")
+        node.register(Service("web", port=8123, checks=[TtlCheck(60.0)]))
+        expect(panel(page, "Needs attention")).to_contain_text("service web")
+        page.get_by_role("link", name="Services", exact=True).click()
+        expect(page.locator("main")).to_contain_text("web")
 
 
 def _answers(agent):

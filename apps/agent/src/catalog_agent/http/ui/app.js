@@ -58,9 +58,7 @@ function App() {
   const [title, View] = VIEWS.get(view) ?? VIEWS.get("cluster");
   const live = useLive("overview");
   const datacenters = useLive("catalog/datacenters", { dc: "" }, { every: 60 }).data ?? [];
-  // The servers of a custom registry may have only tables, and cannot give an overview.
-  const standsAlone = View === Tables && !live.data;
-  const [overview, outdated, main] = [live.data, !standsAlone && notice(live), useRef()];
+  const [overview, outdated, main] = [live.data, notice(live), useRef()];
   const problems = overview && faults(overview).length;
   useEffect(() => {
     document.title = `${problems ? `(${problems}) ` : ""}${title} · catalog`;
@@ -84,9 +82,9 @@ function App() {
     <div id="notice" role="alert">
       ${outdated && html`<p class="notice critical">${outdated}</p>`}
     </div>
-    <main ref=${main} tabindex="-1" class=${live.error && !standsAlone ? "outdated" : ""}>
+    <main ref=${main} tabindex="-1" class=${live.error ? "outdated" : ""}>
       ${parameters.name ? html`<h1>${parameters.name}</h1>` : html`<h1 class="unseen">${title}</h1>`}
-      ${(overview || standsAlone) && html`<${View} overview=${overview} datacenters=${datacenters} parameters=${parameters} />`}
+      ${overview && html`<${View} overview=${overview} datacenters=${datacenters} parameters=${parameters} />`}
     </main>`;
 }
 

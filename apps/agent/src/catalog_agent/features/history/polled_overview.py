@@ -1,0 +1,69 @@
+"""An overview for servers that lack this feature, such as those of `catalog.open_catalog`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from time import time
+from typing import Final
+
+import trio
+
+from catalog import Catalog, Consistency, Instance, ProtocolError, Status
+from catalog.cluster.operator import Peers
+from catalog.extend import MemberHealth
+from catalog.features.services.checks import worst
+from catalog.features.services.queries import Nodes
+from catalog_agent.features.history.overview import failing_first, member_problems, summarize
+from catalog_agent.features.history.requests import (
+    NodeSummary,
+    Overview,
+    OverviewReport,
+    ServiceSummary,
+)
+from catalog_agent.features.history.values import Problem
+from quorumkit.addresses import parse_address
+
+POLL_SECONDS: Final = 2.0
+
+
+async def poll_overview(catalog: Catalog, request: Overview) -> OverviewReport:
+    """Make an overview without events from ordinary requests, which the caller's token limits."""
+    await trio.sleep(min(request.wait_seconds, POLL_SECONDS))
+    members, peers = await catalog.members(), (await catalog.ask(Peers(Consistency.STALE))).peers
+    leader = next((one.name for one in peers if one.leader), None)
+    problems = [] if leader else [Problem("leader", Status.CRITICAL, "there is no leader", "")]
+    nodes = []
+    for one in members:
+        own, (host, port) = member_problems(one.name, one.health), parse_address(one.address)
+        status = worst(problem.status for problem in own)
+        nodes.append(
+            NodeSummary(one.name, host, one.role.value, one.health.value, status, None, (), port)
+        )
+        problems += own
+    voters = {one.name for one in peers if one.voter}
+    alive = sum(one.name in voters and one.health is MemberHealth.ALIVE for one in members)
+    now = round(time() * 1000)
+    report = OverviewReport(
+        version=str(now),
+        datacenter=members[0].datacenter if members else "",
+        time_ms=now,
+        leader=leader,
+        term=0,
+        nodes=tuple(nodes),
+        services=await _services(catalog),
+        problems=tuple(problems),
+        events=(),
+        raft_event=None,
+        operator=True,  # the leader decides when it is asked for the servers' health
+        failure_tolerance=max(0, alive - (len(voters) // 2 + 1)) if leader else None,
+    )
+    return failing_first(report)
+
+
+async def _services(catalog: Catalog) -> tuple[ServiceSummary, ...]:
+    by_name: dict[str, list[Instance]] = {}
+    with suppress(ProtocolError):  # the servers of a custom registry may have no services
+        for node in await catalog.read(Nodes(), consistency=Consistency.STALE):
+            for instance in node.instances:
+                by_name.setdefault(instance.service.name, []).append(instance)
+    return tuple(summarize(name, instances) for name, instances in by_name.items())
