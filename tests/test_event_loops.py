@@ -20,7 +20,7 @@ FOR_TRIO_ONLY = {
     # It returns a handle that only the trio thread may use; `propose` is built on it.
     "quorum.Server": {"submit"},
     # `open_agent` and the agent itself call these, to drive the objects that users get.
-    "rumor.Agent": {"close", "run", "screen_calls"},
+    "rumor.Agent": {"close", "run"},
     "rumor.ClusterKeys": {"execute"},
     "rumor.Poll": {"close", "put_nowait", "reject"},
     "rumor.Subscription": {"close", "put_nowait"},

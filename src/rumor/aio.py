@@ -100,6 +100,7 @@ class Agent(AgentProperties[AsyncioCallers]):
 
     living = awaited(as_async(rumor.Agent.living))
     rejoin = awaited(rumor.Agent.rejoin)
+    screen_calls = awaited(as_async(rumor.Agent.screen_calls))
     set_cluster_id = awaited(as_async(rumor.Agent.set_cluster_id))
     leave = awaited(rumor.Agent.leave)
     dismiss = awaited(rumor.Agent.dismiss)

@@ -113,6 +113,7 @@ class Agent(AgentProperties[ThreadCallers]):
 
     living = blocking(as_async(rumor.Agent.living))
     rejoin = blocking(rumor.Agent.rejoin)
+    screen_calls = blocking(as_async(rumor.Agent.screen_calls))
     set_cluster_id = blocking(as_async(rumor.Agent.set_cluster_id))
     leave = blocking(rumor.Agent.leave)
     dismiss = blocking(rumor.Agent.dismiss)

@@ -71,7 +71,4 @@ def test_asyncio_has_agents():
 def test_nothing_is_missing(facades):
     """Every method of an agent is there, but for those that run it."""
     names = {name for name in dir(rumor.Agent) if not name.startswith("_")}
-    for_the_registry = {"screen_calls", "set_cluster_id"}
-    assert names - {"close", "living", "rejoin", "run", *for_the_registry} <= set(
-        dir(facades.Agent)
-    )
+    assert names - {"close", "living", "rejoin", "run"} <= set(dir(facades.Agent))

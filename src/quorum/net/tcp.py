@@ -188,7 +188,7 @@ class TcpLinks:
         self.accepts_cluster: Callable[[ClusterId], bool] = lambda _cluster_id: True
         """Decides whether a peer's cluster ID is accepted, if it is not this server's own.
 
-        `catalog` sets this, because it learns the ID by gossip while the log is still empty.
+        Set it if your program learns the ID elsewhere, as by gossip, while the log is still empty.
         """
         self._own = OwnIdentity(ANONYMOUS)
         self._accepted = 0

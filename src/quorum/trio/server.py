@@ -84,7 +84,10 @@ class Server:
         self._pending = loop.pending
         self._meters = {"do": CallMeter(), "read": CallMeter()}
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
-        """A hook for `catalog`, which manages the members itself, to amend `statistics`."""
+        """Changes the result of `statistics`, and so readiness and metrics. It must not wait.
+
+        Set it if your program manages the members itself, and knows more about them than Raft.
+        """
 
     # Requests.
 

@@ -128,7 +128,8 @@ class Agent(Driver):
         """Until this member has a cluster ID, ask `takes_call` whenever one with an ID calls it.
 
         The caller may mean a former member of its own cluster, which had this name and address.
-        Joins through seeds are not calls: they name no member, and always pass.
+        Joins through seeds are not calls: they name no member, and always pass. The function runs
+        in the trio thread, and must not wait.
         """
         self._datagrams.wire.takes_call = takes_call
 
