@@ -39,10 +39,10 @@ def field_names(call, source):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("package", ["quorum", "rumor"])
+@pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
 def test_every_event_is_documented_with_its_fields(package):
     """The table lists exactly the fields that the logging calls pass."""
-    first_of_several = {"quorum": "founded", "rumor": "joined"}[package]
+    first_of_several = {"quorum": "founded", "rumor": "joined"}.get(package)
     logged = {}
     for path in sorted((ROOT / "src" / package).rglob("*.py")):
         source = path.read_text()
@@ -50,7 +50,7 @@ def test_every_event_is_documented_with_its_fields(package):
         assert said is None, f"{path}: use `log_event`"
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "log_event":
-                event = node.args[1 if package == "quorum" else 2]  # rumor passes its logger
+                event = node.args[2 if package == "rumor" else 1]  # rumor passes its logger
                 name = event.value if isinstance(event, ast.Constant) else first_of_several
                 logged[name] = field_names(node, source)
     rows = re.findall(rf"^\| `{package}` \| (.*?) \| (.*?) \|", TEXT, re.MULTILINE)

@@ -11,7 +11,7 @@ def log_event(
     event: str,
     text: str,
     *,
-    exc_info: BaseException | None = None,
+    exc_info: BaseException | bool | None = None,
     **fields: object,
 ) -> None:
     """Log a text with `%(name)s` for its fields.
@@ -19,6 +19,7 @@ def log_event(
     The record has the fields, and the name of the event, as attributes. Programs rely on these
     names: docs/reference/monitoring.md lists them all.
     """
+    arguments = [fields] if fields else []  # `logging` takes an empty mapping for a value
     logger.log(
-        level, text, fields, extra={"event": event, **fields}, exc_info=exc_info, stacklevel=2
+        level, text, *arguments, extra={"event": event, **fields}, exc_info=exc_info, stacklevel=2
     )

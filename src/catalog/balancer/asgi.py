@@ -9,7 +9,6 @@ the signal on. A server closes the connections that seem idle, so none may be ab
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import signal
 import socket
@@ -18,6 +17,7 @@ from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
+from logging import WARNING
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
@@ -27,8 +27,7 @@ from attrs import evolve
 
 import catalog
 from catalog.balancer.connection import AgentAccess, Background, EventLoop
-
-log = logging.getLogger("catalog")
+from catalog.log import log_event
 
 Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
@@ -104,11 +103,11 @@ class Registered:
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
         if self._expects_lifespan and scope["type"] != "lifespan":
-            log.warning(
-                "service %r is not registered, because the server does not use the lifespan "
-                "protocol of ASGI: switch that on, and wrap the outermost application",
-                self.service.name,
+            text = (
+                "service %(service)r is not registered, because the server does not use the "
+                "lifespan protocol of ASGI: switch that on, and wrap the outermost application"
             )
+            log_event(WARNING, "no_lifespan", text, service=self.service.name)
         self._expects_lifespan = False
         if scope["type"] == "lifespan":
             await self._run_lifespan(scope, receive, send)
@@ -155,7 +154,8 @@ class Registered:
                 if answered:
                     raise
                 if received:  # the server would have logged it
-                    log.warning("the application runs without its startup", exc_info=True)
+                    text = "the application runs without its startup"
+                    log_event(WARNING, "startup_skipped", text, exc_info=True)
             if not answered:
                 if not received:
                     await receive()
@@ -186,11 +186,12 @@ class _Registration:
             signal.signal(signal.SIGTERM, self._on_sigterm)
             self._wakeups.divert()
             if self._server_handler is signal.SIG_DFL:
-                log.warning(
-                    "requests to service %r may fail when it stops, because the server does not "
-                    "handle SIGTERM in this process: run Hypercorn with asyncio and `--workers 0`",
-                    service.name,
+                text = (
+                    "requests to service %(service)r may fail when it stops, because the server "
+                    "does not handle SIGTERM in this process: run Hypercorn with asyncio and "
+                    "`--workers 0`"
                 )
+                log_event(WARNING, "no_sigterm", text, service=service.name)
 
     def stop(self) -> None:
         """Deregister, if that has not happened yet."""
@@ -334,12 +335,12 @@ async def _wait_listening(host: str, port: int) -> None:
     """Wait until the port accepts connections. Servers open it only after the startup."""
     for polls in count(1):
         if polls == PORT_POLLS_SILENT:
-            log.warning(
-                "not registered yet: nothing listens at %s, port %s. Let the server listen there, "
-                "or give the service the address and the port at which consumers reach it",
-                host,
-                port,
+            text = (
+                "not registered yet: nothing listens at %(host)s, port %(port)s. Let the server "
+                "listen there, or give the service the address and the port at which consumers "
+                "reach it"
             )
+            log_event(WARNING, "not_listening", text, host=host, port=port)
         with suppress(OSError), trio.move_on_after(1.0):
             await (await trio.open_tcp_stream(host, port)).aclose()
             return

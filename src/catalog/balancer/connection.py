@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
+from logging import WARNING
 from math import inf
 from pathlib import Path
 from random import Random
@@ -20,6 +20,7 @@ import trio
 import catalog
 from catalog.config import DEFAULT_AGENT
 from catalog.config.addresses import parse_address
+from catalog.log import log_event
 from catalog.rpc.identity import ClusterIdentity
 from quorumkit.addresses import address_list
 from quorumkit.backoff import pauses
@@ -27,8 +28,6 @@ from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
 from quorumkit.system import require_real_threads
-
-log = logging.getLogger("catalog")
 
 RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
@@ -127,18 +126,20 @@ async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str
     async def log_recovery() -> None:
         await trio.sleep(RECOVERY_SECONDS)
         if outage.ended():
-            log.warning("trying again has worked: no error for %g s", RECOVERY_SECONDS)
+            text = "trying again has worked: no error for %(seconds)g s"
+            log_event(WARNING, "balancer_goes_on", text, seconds=RECOVERY_SECONDS)
 
     for pause in pauses(*RETRY_SECONDS, Random()):
         try:
             async with background_tasks() as nursery:
                 nursery.start_soon(log_recovery)
                 return await work()
-        except Exception as errors:
+        except Exception as errors:  # noqa: BLE001 - it is logged with its traceback
             error = first_error(errors)
             if outage.failed(str(error), trio.current_time()):
                 expected = isinstance(error, catalog.CatalogError)
-                log.warning("trying again after an error: %s", error, exc_info=not expected)
+                text = "trying again after an error: %(error)s"
+                log_event(WARNING, "balancer_waits", text, error=str(error), exc_info=not expected)
             report(str(error))
         await trio.sleep(pause)
     return None

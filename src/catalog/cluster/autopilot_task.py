@@ -7,9 +7,9 @@ two changes never overlap.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from logging import ERROR, INFO, WARNING
 from typing import TYPE_CHECKING
 
 import trio
@@ -41,6 +41,7 @@ from catalog.cluster.requests import MemberHealth, Ready
 from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
+from catalog.log import log_event
 from catalog.rpc.connections import Connections
 from catalog.rpc.request import Consistency, answers
 from quorum.errors import describe_loss
@@ -50,7 +51,6 @@ from quorumkit.errors import reason_of
 if TYPE_CHECKING:
     from quorum.core import Announce
 
-log = logging.getLogger("catalog")
 
 CHANGE_SECONDS_MAX = 10.0
 """Limit for a change of the configuration; after it the outcome is reported as unknown."""
@@ -113,7 +113,8 @@ class Autopilot:
             with trio.move_on_after(OBSTACLES_SECONDS):
                 await self._agents.wait_change()
             if (obstacle := self._describe_loss() or self._exclusion()) and obstacle != reported:
-                log.error("%s reports that %s", self._server.id, obstacle)
+                text = "%(server)s reports that %(reason)s"
+                log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=obstacle)
             reported = obstacle
 
     def _exclusion(self) -> str:
@@ -165,7 +166,8 @@ class Autopilot:
             rest = without(members, name)
             if not rest.voters:
                 raise ValueError(f"{name} is the only voter: a cluster has at least one")
-            log.warning("%s removes %s at the request of an operator", self._server.id, name)
+            text = "%(server)s removes %(peer)s at the request of an operator"
+            log_event(WARNING, "peer_removed", text, server=self._server.id, peer=name)
             return await self._change(rest)
 
     @answers(TransferLeadership)
@@ -194,7 +196,8 @@ class Autopilot:
             try:
                 await self.transfer(TransferLeadership())
             except (quorum.QuorumError, CatalogError) as error:
-                log.info("%s could not transfer leadership: %s", self._server.id, error)
+                text = "%(server)s could not transfer leadership: %(error)s"
+                log_event(INFO, "transfer_failed", text, server=self._server.id, error=str(error))
 
     def successor(self) -> str | None:
         """Return the live voter with the longest log, which should lead next."""
@@ -341,7 +344,8 @@ class Autopilot:
                 members, why = decision
                 removes = set(self._members.everyone) - set(members.everyone)
                 lost = any(self._status(name) is GossipStatus.LOST for name in removes)
-                log.log(logging.WARNING if lost else logging.INFO, "autopilot: %s", why)
+                text = "autopilot: %(change)s"
+                log_event(WARNING if lost else INFO, "autopilot", text, change=why)
                 await self._change(members)
         return self._config().interval
 
@@ -383,7 +387,8 @@ class Autopilot:
             if known.alive and (missing := lacks(known.metadata.features, required))
         }
         for name, missing in sorted(lacking.items() - self._lacking.items()):
-            log.error("autopilot: %s lacks %s, which this cluster uses", name, missing)
+            text = "autopilot: %(server)s lacks %(features)s, which this cluster uses"
+            log_event(ERROR, "features_missing", text, server=name, features=missing)
         self._lacking = lacking
 
     def _states(self, problems: Mapping[str, str]) -> dict[str, ServerState]:

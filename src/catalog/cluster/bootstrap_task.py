@@ -6,11 +6,11 @@ published by gossip.
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import cycle
+from logging import ERROR, INFO, WARNING
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -25,6 +25,7 @@ from catalog.cluster.requests import Info
 from catalog.config import SERVERS_MAX
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
+from catalog.log import log_event
 from catalog.rpc.connections import Connections
 from catalog.rpc.network import Network
 from quorumkit.addresses import Address, format_address, parse_address
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
     from quorum import Server
     from quorum.net.link import Link
 
-log = logging.getLogger("catalog")
 
 JOIN_SECONDS: Final = 2.0
 """Pause between two attempts to join."""
@@ -51,8 +51,9 @@ ANNOUNCED_MAX: Final = 16
 LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
 FOUNDER_WARNING: Final = (
-    "%s runs with bootstrap_expect=1, so it founds a second cluster if it returns without its data "
-    "while the other servers cannot reach it: remove that setting, and name the others in its join"
+    "%(server)s runs with bootstrap_expect=1, so it founds a second cluster if it returns without "
+    "its data while the other servers cannot reach it: remove that setting, and name the others in "
+    "its join"
 )
 
 
@@ -72,7 +73,7 @@ class BootstrapTask:
     async def run(self, waiting: Callable[[str], None]) -> None:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""
         while (waits := await self._advance()) is not None:
-            self._log(waits.text, logging.ERROR if waits.problem else logging.INFO)
+            self._log(waits.text, ERROR if waits.problem else INFO)
             waiting((waits.servers and self._refusal) or waits.text)
             if await self._join(waits.servers, waiting):
                 continue
@@ -100,7 +101,8 @@ class BootstrapTask:
             await self._save(proposal=state.proposal, voters=state.voters, agreed=state.agreed)
             if names := ", ".join(state.voters):
                 step = "have agreed" if state.agreed else "are chosen"
-                log.info("%s: the initial voters %s %s", config.name, names, step)
+                text = "%(server)s: the initial voters %(voters)s %(step)s"
+                log_event(INFO, "founding", text, server=config.name, voters=names, step=step)
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
         """Ask these servers, one after the other, to be admitted; return whether one did."""
@@ -116,11 +118,12 @@ class BootstrapTask:
                 )
             except (CatalogError, ValueError) as error:
                 text = self._refusal = f"{name} does not admit {self._config.name} yet: {error}"
-                self._log(text, logging.ERROR if isinstance(error, ValueError) else logging.INFO)
+                self._log(text, ERROR if isinstance(error, ValueError) else INFO)
                 waiting(text)
             else:
                 await self._save(agreed=True, cluster_id="")  # the cluster ID comes with the log
-                log.info("%s: admitted by %s", self._config.name, name)
+                text = "%(server)s: admitted by %(peer)s"
+                log_event(INFO, "admitted", text, server=self._config.name, peer=name)
                 return True
         return False
 
@@ -131,7 +134,7 @@ class BootstrapTask:
     def _log(self, text: str, level: int) -> None:
         if text not in self._logged:
             self._logged.append(text)
-            log.log(level, "%s", text)
+            log_event(level, "not_founded", "%(reason)s", reason=text)
 
 
 async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapState) -> None:
@@ -174,7 +177,7 @@ async def call_founders(
         founders = _founders(home.state, agents)
         if founders != home.state.founders:
             for name in sorted(founders.keys() - home.state.founders.keys()):
-                log.warning(FOUNDER_WARNING, name)
+                log_event(WARNING, "lone_founder", FOUNDER_WARNING, server=name)
             await home.remember(founders=founders)
             continue
         if not founders or not agents.me.alive:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
+from logging import ERROR, INFO, WARNING
 from math import inf
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ import trio
 
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.errors import ProtocolError
+from catalog.log import log_event
 from catalog.rpc.request import answers
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.content import BaseTable
@@ -20,8 +21,6 @@ from catalog.store.topics import ALL, KEY
 from catalog.store.transactions import Batch, batches
 from quorum import NotLeader
 from quorumkit.errors import reason_of
-
-log = logging.getLogger("catalog")
 
 COLLECT_SECONDS: Final = 0.1
 """The wait for further changes before new rows are read, because thousands may come at once."""
@@ -115,7 +114,8 @@ class Expiry:
             for command in batches(expired):
                 await self._remove(table, command)
             if expired:
-                log.info("%d rows of table %r expired", len(expired), table.name)
+                text = "%(count)d rows of table %(table)r expired"
+                log_event(INFO, "rows_expired", text, count=len(expired), table=table.name)
         soonest = min((clock.deadline for clock in self._clocks.values()), default=inf)
         return min(soonest - self._now(), TICK_SECONDS)
 
@@ -129,7 +129,8 @@ class Expiry:
             for one in command.commands:
                 await self._remove(table, one)
         elif not applied.ok:
-            log.warning("a row of table %r cannot expire: %s", table.name, applied.detail)
+            text = "a row of table %(table)r cannot expire: %(error)s"
+            log_event(WARNING, "expiry_refused", text, table=table.name, error=applied.detail)
 
     def _now(self) -> float:
         """Return the time of the clocks, which leaves out this server's pauses."""
@@ -171,6 +172,7 @@ class Expiry:
         try:
             for row in self._db[table].where(KEY, key):
                 return None if (ttl := table.ttl(row)) is None else max(0.0, float(ttl))
-        except Exception:
-            log.exception("the `ttl` of table %r failed, so row %r stays", table.name, key)
+        except Exception:  # noqa: BLE001 - it is logged with its traceback
+            text = "the `ttl` of table %(table)r failed, so row %(key)r stays"
+            log_event(ERROR, "ttl_failed", text, table=table.name, key=key, exc_info=True)
         return None

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from logging import INFO, WARNING
 from typing import Final
 
 import trio
@@ -14,12 +14,11 @@ from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import Info
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
+from catalog.log import log_event
 from catalog.rpc.connections import Connections
 from catalog.rpc.identity import OtherCluster
 from quorumkit.outage import Outage
 from rumor.seeds import ResolveError, resolve, seed_text
-
-log = logging.getLogger("catalog")
 
 RETRY_SECONDS: Final = 0.25
 """Pause between two attempts."""
@@ -69,11 +68,12 @@ async def join_cluster(
         if len(gossip.members) > 1:
             return True
         if config.serverless:
-            log.warning("%s", problem)  # the others may start later; gossip tries them again
+            # The others may start later; gossip tries them again.
+            log_event(WARNING, "join_problem", "%(reason)s", reason=problem)
             return False
         text = await other_cluster(config, connections, seeds)
         if was_member:
-            log.warning("%s", text or problem)
+            log_event(WARNING, "join_problem", "%(reason)s", reason=text or problem)
             return False
         if text:
             raise StartError(text)
@@ -86,7 +86,8 @@ async def join_cluster(
                 f"({problem})"
             )
         if outage.failed(problem, trio.current_time()):
-            log.info("no agent answers yet at %s; trying again (%s)", where, problem)
+            text = "no agent answers yet at %(seeds)s; trying again (%(error)s)"
+            log_event(INFO, "join_waits", text, seeds=where, error=problem)
         await trio.sleep(RETRY_SECONDS)
 
 

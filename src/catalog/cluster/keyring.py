@@ -13,8 +13,8 @@ keys in the file only decrypt. So a wrong key can be corrected in the configurat
 from __future__ import annotations
 
 import base64
-import logging
 import os
+from logging import WARNING
 from typing import Final
 
 from attrs import field, frozen
@@ -25,9 +25,8 @@ from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport, refus
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import Indeterminate, StartError, Unavailable
+from catalog.log import log_event
 from rumor.keyring import KEYS_MAX
-
-log = logging.getLogger("catalog")
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
@@ -117,15 +116,15 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         stored_setting, keys = ("", ()) if saved is None else (saved.encrypt, saved.decoded())
         if encrypt is not None and setting != stored_setting:
             if keys and encrypt != keys[0]:
-                log.warning("%s: encrypt was changed; it is used instead of %s", config.name, file)
+                text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
+                log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
             keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
         elif encrypt is not None and encrypt not in keys:
-            log.warning(
-                "%s: encrypt is an old key, so the keys in %s are used; set it to the current key, "
-                "or this agent cannot join after losing that file",
-                config.name,
-                file,
+            text = (
+                "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
+                "current key, or this agent cannot join after losing that file"
             )
+            log_event(WARNING, "key_outdated", text, node=config.name, file=str(file))
         return StoredKeyring(file, setting, *keys) if keys else None
     except rumor.ConfigError as error:
         raise StartError(f"gossip has no keys: {error}") from error

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from logging import INFO, WARNING
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 import quorum
+from catalog.log import log_event
 from quorum import NotLeader, ProposalError, QuorumError, Stopped
 from quorumkit.nursery import background_tasks
 
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from quorum import Server
     from quorum.core import Announce
 
-log = logging.getLogger("catalog")
 
 PAUSE_SECONDS_MIN: Final = 0.001
 """The shortest pause. A pause of only a rounding error would not advance a virtual clock."""
@@ -94,11 +94,13 @@ async def _repeat(
                 check_leader(server)
                 seconds, pause = await work(), RETRY_SECONDS
             except (ProposalError, Stopped) as error:
-                log.info("the leader's work was interrupted: %s", error)
+                text = "the leader's work was interrupted: %(error)s"
+                log_event(INFO, "work_interrupted", text, error=str(error))
                 seconds = RETRY_SECONDS
             except QuorumError as error:
                 # For example `Refused`. Back off, because each attempt may add a log entry.
                 seconds = pause = min(2 * pause, RETRY_SECONDS_MAX)
-                log.warning("the leader's work failed, and is repeated in %g s: %s", pause, error)
+                text = "the leader's work failed, and is repeated in %(seconds)g s: %(error)s"
+                log_event(WARNING, "work_failed", text, seconds=pause, error=str(error))
             with trio.move_on_after(max(PAUSE_SECONDS_MIN, seconds)):
                 await due.wait()

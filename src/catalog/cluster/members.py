@@ -6,8 +6,8 @@ metadata are ignored and logged.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Mapping
+from logging import WARNING
 from types import MappingProxyType
 
 import trio
@@ -16,11 +16,10 @@ import rumor
 from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
 from catalog.cluster.requests import MemberHealth
 from catalog.errors import ProtocolError
+from catalog.log import log_event
 from catalog.rpc.identity import ClusterIdentity
 from quorumkit.addresses import Address
 from quorumkit.cluster_ids import split_id
-
-log = logging.getLogger("catalog")
 
 
 class KnownAgents:
@@ -127,7 +126,8 @@ class KnownAgents:
             metadata = AgentMetadata.from_meta(member.meta)
         except ProtocolError as error:
             if self._invalid.get(member.name) != member.incarnation:
-                log.warning("ignoring member %r: %s", member.name, error)
+                text = "ignoring member %(member)r: %(error)s"
+                log_event(WARNING, "member_ignored", text, member=member.name, error=str(error))
             self._invalid[member.name] = member.incarnation
             return None
         return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)

@@ -12,11 +12,11 @@ It does not know what the servers replicate. Any `quorum.Server` can use it:
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
+from logging import ERROR
 from random import Random
 from typing import TYPE_CHECKING, Final
 from uuid import uuid4
@@ -45,6 +45,7 @@ from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, 
 from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import Unavailable
+from catalog.log import log_event
 from catalog.rpc.connections import Connections
 from catalog.rpc.forward import LocalServer, ServerRoute
 from catalog.rpc.network import Network
@@ -57,7 +58,6 @@ if TYPE_CHECKING:
     from quorum.net import Link
     from quorum.storage import Storage
 
-log = logging.getLogger("catalog")
 
 REMOVAL_SECONDS_MAX: Final = 5.0
 """How long a server that leaves waits for the others to remove it from Raft."""
@@ -160,7 +160,7 @@ class Membership:
             f"{server.id} has the data of the cluster with ID {ours}, which was recovered as "
             f"{identity.id}: stop it, and start it with an empty data_dir"
         )
-        log.error("%s", text)
+        log_event(ERROR, "cluster_recovered", "%(reason)s", reason=text)
         return text
 
     async def leave(self, *, voter: bool) -> None:

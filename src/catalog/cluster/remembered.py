@@ -6,9 +6,9 @@ cluster ID. So if another agent has taken over the address meanwhile, it ignores
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from itertools import islice
+from logging import WARNING
 from typing import Final
 
 import trio
@@ -21,9 +21,8 @@ from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
+from catalog.log import log_event
 from quorumkit.addresses import format_address
-
-log = logging.getLogger("catalog")
 
 FILE: Final = "members.json"
 MEMBERS_MAX: Final = 32
@@ -82,7 +81,8 @@ class RememberedMembers:
             try:
                 await trio.to_thread.run_sync(self._file.save, saved)
             except OSError as error:
-                log.warning("%s cannot be written: %s", self._file, error)
+                text = "%(file)s cannot be written: %(error)s"
+                log_event(WARNING, "not_saved", text, file=str(self._file), error=str(error))
 
     async def _rejoin(self, gossip: rumor.Agent) -> None:
         if self.addresses and len(gossip.members) == 1:

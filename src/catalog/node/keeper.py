@@ -10,11 +10,11 @@ Any other goes on renewing, and writes its row again if the leader says that it 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
+from logging import INFO, WARNING
 from math import inf
 from random import Random
 from typing import Any, Final, Generic, TypeVar
@@ -23,6 +23,7 @@ from uuid import uuid4
 import trio
 
 from catalog.errors import CatalogError, Indeterminate, RowLost, Unavailable
+from catalog.log import log_event
 from catalog.rpc.request import Ask
 from catalog.store.command import Applied, Command, Refusal, Refused
 from catalog.store.leases import HELD, SHARED, CheckHolder, HoldRow, ReleaseRow, RenewRows, ShareRow
@@ -33,8 +34,6 @@ from quorumkit.backoff import pauses
 from quorumkit.leased import Leased
 from quorumkit.nursery import background_task
 from quorumkit.outage import Outage
-
-log = logging.getLogger("catalog")
 
 Row = TypeVar("Row")
 
@@ -192,7 +191,8 @@ class Keeper:
         while True:
             await kept._removed.wait()
             if outage.failed(kept._reason, trio.current_time()):
-                log.warning("%s. This program writes it again", kept.lost)
+                text = "%(reason)s. This program writes it again"
+                log_event(WARNING, "row_lost", text, reason=kept.lost)
             try:
                 await self._take(kept)
             except CatalogError as error:  # a rule or a permission may change again
@@ -236,13 +236,19 @@ class Keeper:
                     is_held = any(part.refusal == HELD for part in applied.parts)
                     if not is_held and self._begin(kept, applied, sent):
                         if last_problem:
-                            log.warning("row %r of %r is held now", kept.key, kept.table.name)
+                            text = "row %(key)r of %(table)r is held now"
+                            log_event(
+                                WARNING, "row_held", text, key=kept.key, table=kept.table.name
+                            )
                         return
                 problem = "another process holds it" if is_held else "the servers answer slowly"
             except (Unavailable, Indeterminate) as error:
                 problem = str(error)
             if problem != last_problem:
-                log.warning("waiting for row %r of %r: %s", kept.key, kept.table.name, problem)
+                text = "waiting for row %(key)r of %(table)r: %(reason)s"
+                log_event(
+                    WARNING, "row_waits", text, key=kept.key, table=kept.table.name, reason=problem
+                )
                 last_problem = problem
             await trio.sleep(pause)
 
@@ -280,7 +286,8 @@ class Keeper:
             try:
                 await self.ask(Write(ReleaseRow(*kept._claim())))
             except CatalogError as error:
-                log.info("row %r stays until it expires: %s", kept.key, error)
+                text = "row %(key)r stays until it expires: %(error)s"
+                log_event(INFO, "row_not_released", text, key=kept.key, error=str(error))
 
     async def _run(self) -> None:
         """Renew all rows together, for as long as there are any."""
@@ -308,7 +315,8 @@ class Keeper:
                 return sent + RENEW_SHARE * ttl
         except CatalogError as error:
             self.problem = str(error)
-        log.info("the renewal of kept rows is repeated, because it has failed: %s", self.problem)
+        text = "the renewal of kept rows is repeated, because it has failed: %(error)s"
+        log_event(INFO, "rows_not_renewed", text, error=self.problem)
         return trio.current_time() + RETRY_SHARE * ttl
 
     async def _renew_together(self, rows: list[KeptRow[Any]], sent: float) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from logging import WARNING
 
 from attrs import evolve
 
@@ -15,13 +15,12 @@ from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.node_id import with_node_id
 from catalog.config.open_ports import agent_warnings
+from catalog.log import log_event
 from catalog.node.compose import compose
 from catalog.node.feature import Feature
 from catalog.node.running import Reloader, RunningNode
 from quorumkit.addresses import format_address
 from quorumkit.system import require_trio
-
-log = logging.getLogger("catalog")
 
 
 @asynccontextmanager
@@ -57,7 +56,7 @@ async def open_node(
     async with AsyncExitStack() as stack:
         trust = config.trust()
         for warning in agent_warnings(config):
-            log.warning("%s", warning)
+            log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
         home = await stack.enter_async_context(open_data_directory(config))
         network = await stack.enter_async_context(open_network(config, trust))
         wan = None

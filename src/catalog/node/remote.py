@@ -8,10 +8,10 @@ client stays with the cluster that it has reached first (`catalog.rpc.identity`)
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from logging import DEBUG, WARNING
 from math import inf
 from random import Random
 from typing import Any, Final, TypeVar
@@ -23,6 +23,7 @@ from catalog.cluster.requests import Info, MemberHealth, Members, Role
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust
 from catalog.errors import CatalogError, ConfigError, NoServers, PermissionDenied
+from catalog.log import log_event
 from catalog.node.client import Registry
 from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import DIAL_SECONDS_MAX, SocketConnections, open_connections
@@ -37,8 +38,6 @@ from quorumkit.addresses import Address, address_list
 from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
-
-log = logging.getLogger("catalog")
 
 T = TypeVar("T")
 
@@ -146,14 +145,15 @@ class RemoteRegistry(Registry):
         """Warn once of an agent that is back in another cluster, because waiting does not help."""
         if isinstance(error.__cause__, OtherCluster) and str(error) != self._warned_of:
             self._warned_of = str(error)
-            log.warning(
-                "%s. This program stays with its cluster, so its services are not registered at "
-                "this agent. Let the agent join that cluster again, or restart this program to "
-                "use the new one",
-                error,
+            text = (
+                "%(error)s. This program stays with its cluster, so its services are not "
+                "registered at this agent. Let the agent join that cluster again, or restart this "
+                "program to use the new one"
             )
+            log_event(WARNING, "other_cluster", text, error=str(error))
         else:
-            log.debug("the agent does not respond: %s", error)
+            text = "the agent does not respond: %(error)s"
+            log_event(DEBUG, "agent_silent", text, error=str(error))
 
     async def _learn_servers(self, route: Forwarder) -> None:
         """Ask a server for its peers, which needs no permission, or another agent for members."""

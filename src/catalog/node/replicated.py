@@ -7,9 +7,9 @@ gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from logging import WARNING
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -26,14 +26,13 @@ from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
 from catalog.errors import AgentFailed, ConfigError
+from catalog.log import log_event
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.network import Network
 from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
-
-log = logging.getLogger("catalog")
 
 S = TypeVar("S")
 
@@ -69,7 +68,7 @@ async def open_replica(
     require_trio("catalog")
     _check(config)
     for warning in agent_warnings(config):
-        log.warning("%s", warning)
+        log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
     random = Random()
     async with (
         open_data_directory(config) as home,

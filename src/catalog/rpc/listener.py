@@ -8,20 +8,19 @@ and so is the time that they have for it. Connections of unknown protocols are c
 from __future__ import annotations
 
 import errno
-import logging
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from logging import DEBUG, ERROR, WARNING
 from typing import Final
 
 import trio
 
 from catalog.errors import StartError
+from catalog.log import log_event
 from quorumkit.addresses import Address, format_address
 from quorumkit.listeners import open_tcp_listeners
 from quorumkit.system import PORT_TAKEN, open_socket
-
-log = logging.getLogger("catalog")
 
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
@@ -108,7 +107,8 @@ class SharedListener:
                 except OSError as error:
                     if error.errno not in FULL:
                         raise
-                    log.error("no connection can be accepted: %s", error)  # noqa: TRY400
+                    text = "no connection can be accepted: %(error)s"
+                    log_event(ERROR, "accept_failed", text, error=str(error))
                     await trio.sleep(FULL_SECONDS)
                     continue
                 if self._peeking >= PEEKING_MAX:
@@ -131,11 +131,11 @@ class SharedListener:
                     accepted = protocol.offer(stream)
                 self.held.remove(magic)
             elif magic:
-                log.warning(
-                    "a connection that began with %r was closed: this port speaks only the agents' "
-                    "own protocols, not HTTP or plain TLS",
-                    magic,
+                text = (
+                    "a connection that began with %(data)r was closed: this port speaks only the "
+                    "agents' own protocols, not HTTP or plain TLS"
                 )
+                log_event(WARNING, "wrong_protocol", text, data=magic)
         except OSError:
             pass  # the caller has closed it again
         finally:
@@ -193,7 +193,8 @@ async def _listen(bind: Address) -> trio.SocketListener:
             await first.aclose()
             if port:
                 raise OSError(errno.EADDRINUSE, "the UDP port is in use")  # noqa: TRY301
-            log.debug("attempt %d at a free port failed", attempt)
+            text = "attempt %(attempt)d at a free port failed"
+            log_event(DEBUG, "port_taken", text, attempt=attempt)
         raise OSError(errno.EADDRINUSE, "no port is free for both TCP and UDP")  # noqa: TRY301
     except OSError as error:
         reason = error.strerror or str(error)

@@ -10,10 +10,10 @@ Requests for another data centre, which may be out of reach, count as such.
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
+from logging import DEBUG, ERROR, INFO, WARNING
 from typing import Any, Protocol
 
 import trio
@@ -21,6 +21,7 @@ from attrs import evolve
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Overloaded, ProtocolError
+from catalog.log import log_event
 from catalog.rpc.channel import FAULTS, FrameStream
 from catalog.rpc.codec import Packed, loads
 from catalog.rpc.errors import fault_of
@@ -45,8 +46,6 @@ from catalog.rpc.workers import Workers
 from quorumkit.errors import first_error
 from quorumkit.listeners import peer_host
 from quorumkit.system import keep_alive
-
-log = logging.getLogger("catalog")
 
 CONNECTIONS_MAX = 2048
 PER_HOST_MAX = 100
@@ -134,7 +133,8 @@ class Serving:
         host = peer_host(stream)
         refusal = self._refusal(host)
         if refusal:
-            log.warning("%s: %s; one more was refused", self._hello.name, refusal)
+            text = "%(node)s: %(reason)s; one more was refused"
+            log_event(WARNING, "caller_refused", text, node=self._hello.name, reason=str(refusal))
             return
         self._hosts[host] += 1
         CALLER_ADDRESS.set(host)
@@ -162,10 +162,11 @@ class Serving:
                 ).start()
         except* FAULTS as group:
             error = first_error(group)
-            level = logging.WARNING if isinstance(error, ProtocolError) else logging.DEBUG
-            level = logging.INFO if isinstance(error, _GaveUp) else level
+            level = WARNING if isinstance(error, ProtocolError) else DEBUG
+            level = INFO if isinstance(error, _GaveUp) else level
             why = error if str(error) else "too slow"
-            log.log(level, "%s: a connection from %s was closed: %s", self._hello.name, host, why)
+            text = "%(node)s: a connection from %(host)s was closed: %(reason)s"
+            log_event(level, "caller_closed", text, node=self._hello.name, host=host, reason=why)
         finally:
             self._hosts[host] -= 1
             self._hosts += Counter()  # removes hosts without connections
@@ -374,7 +375,8 @@ def _failure(call: RequestFrame, error: Exception) -> Failure:
     try:
         return Failure(call.id, *fault_of(error))
     except LookupError:
-        log.exception("a request of kind %s failed", call.method, exc_info=error)
+        text = "a request of kind %(kind)s failed"
+        log_event(ERROR, "request_failed", text, kind=call.method, exc_info=error)
         return Failure(call.id, "failed", f"the agent failed to answer: {error!r:.200}")
 
 

@@ -14,22 +14,21 @@ because rows may contain times at which they expire.
 
 from __future__ import annotations
 
-import logging
 import zlib
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
+from logging import WARNING
 from typing import Any, ClassVar, Final, Self
 
 from attrs import frozen
 
 from catalog.errors import ProtocolError
+from catalog.log import log_event
 from catalog.store.command import Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Store
 from catalog.store.snapshot import Image, ItemReader, UnsupportedSnapshot, image_reader
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.active_schema import ActiveSchema
-
-log = logging.getLogger("catalog")
 
 SNAPSHOT_CHUNK_BYTES: Final = 128 * 1024
 """Size of the chunks in which a snapshot is saved and restored."""
@@ -166,7 +165,8 @@ class AppendChunk(Command[None]):
             raise _refuse("the snapshot is damaged") from error
         pending.drop()
         db.replace_all(image.contents, image.summary.clock)
-        log.warning("the whole registry was replaced by a snapshot, with log entry %d", db.applied)
+        text = "the whole registry was replaced by a snapshot, with log entry %(index)d"
+        log_event(WARNING, "restored", text, index=db.applied)
 
 
 def _refuse(why: str) -> Refuse:

@@ -11,14 +11,15 @@ One entry goes through these steps:
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import Context
 from functools import partial
 from itertools import chain
+from logging import ERROR
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.errors import ProtocolError
+from catalog.log import log_event
 from catalog.rpc.codec import COMMAND_BYTES_MAX, Encoded, dumps, schema_of
 from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import UNRESTRICTED
@@ -56,7 +57,6 @@ from quorum.objects.translation import Untranslatable
 if TYPE_CHECKING:
     from quorum.core.messages import Entries
 
-log = logging.getLogger("catalog")
 
 T = TypeVar("T")
 
@@ -203,14 +203,17 @@ class ReplicatedStore(Store):
         try:
             outcome = self.run(command)
             edits = self._run_commit_triggers()
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - it is logged with its traceback
             # An error such as `MemoryError` stops this server, because the others may have applied
             # the entry.
             raise_if_local(error)
             # Any other error occurs on every replica, and again after each restart. Stopping would
             # end the whole cluster, so only the command fails.
             name = type(command).__name__
-            log.exception("the command %s in entry %d failed, and was undone", name, self.applied)
+            text = "the command %(command)s in entry %(index)d failed, and was undone"
+            log_event(
+                ERROR, "command_failed", text, command=name, index=self.applied, exc_info=True
+            )
             self.undo()
             text = (
                 f"the command {name} in entry {self.applied} raised {type(error).__name__}: the "

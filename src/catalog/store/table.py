@@ -9,14 +9,15 @@ Each read notes what it depends on. So a query waits for changes of exactly the 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from logging import ERROR
 from typing import Any, Final, Self, TypeVar, cast
 from uuid import UUID
 
 from attrs import frozen
 
 from catalog.limits import EMPTY
+from catalog.log import log_event
 from catalog.rpc.codec import PLAIN, arrived, dumps, loads, unstructure
 from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import Need
@@ -39,8 +40,6 @@ from quorum.machine.local_errors import raise_if_local
 from quorum.objects.active_schema import stored_key
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.records import field_hints
-
-log = logging.getLogger("catalog")
 
 Row = TypeVar("Row")
 Writer = TypeVar("Writer", bound=Callable[..., Any])
@@ -288,8 +287,16 @@ class Rows(Content[Row]):
                 raise_if_local(error)
                 if is_new and (active is None or table.index_key(name) in active):
                     raise
-                text = "the index %r of table %r failed, so it does not find row %r"
-                log.exception(text, name, table.name, table.key_of(row))
+                text = "the index %(index)r of table %(table)r failed, so it misses row %(key)r"
+                log_event(
+                    ERROR,
+                    "index_failed",
+                    text,
+                    index=name,
+                    table=table.name,
+                    key=table.key_of(row),
+                    exc_info=True,
+                )
         return sorted(groups)
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from logging import INFO, WARNING
 from math import inf
 from pathlib import Path
 from random import Random
@@ -20,6 +20,7 @@ from catalog.cluster.requests import MemberHealth
 from catalog.cluster.wan_names import split, wan_name
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import ProtocolError, Unavailable
+from catalog.log import log_event
 from catalog.rpc.network import Network
 from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
@@ -27,8 +28,6 @@ from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
 from quorumkit.outage import Outage
 from rumor.snapshot import read
-
-log = logging.getLogger("catalog")
 
 BRIDGE_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""
@@ -165,7 +164,8 @@ class Pool:
                 for name in steps.dismiss:
                     await self.force_leave(ForceLeaveWan(name))
             except (Unavailable, ValueError) as error:
-                log.info("%s: %s", self.gossip.name, error)
+                text = "%(node)s: %(error)s"
+                log_event(INFO, "wan_waits", text, node=self.gossip.name, error=str(error))
 
     async def _retry_join(self, seeds: Sequence[str]) -> None:
         """Join the servers at these addresses until one of another data centre has answered.
@@ -180,7 +180,11 @@ class Pool:
                     await self._join(seeds)
                 except Unavailable as error:
                     if outage.failed(str(error), trio.current_time()):
-                        log.warning("%s: %s", self.gossip.name, error)
+                        text = "%(node)s: %(error)s"
+                        log_event(
+                            WARNING, "wan_waits", text, node=self.gossip.name, error=str(error)
+                        )
             elif outage.ended():
-                log.warning("%s has reached another data centre", self.gossip.name)
+                text = "%(node)s has reached another data centre"
+                log_event(WARNING, "wan_joined", text, node=self.gossip.name)
             await trio.sleep(SEEK_SECONDS)

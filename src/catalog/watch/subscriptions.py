@@ -11,11 +11,11 @@ the difference.
 
 from __future__ import annotations
 
-import logging
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
+from logging import INFO, WARNING
 from math import inf
 from random import Random
 from types import TracebackType
@@ -32,6 +32,7 @@ from catalog.errors import (
     Unavailable,
 )
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.log import log_event
 from catalog.store.changes import RowChange
 from catalog.store.content import BaseTable
 from catalog.watch.feed import Delta
@@ -48,7 +49,6 @@ V = TypeVar("V")
 C = TypeVar("C")
 """The type of a change."""
 
-log = logging.getLogger("catalog")
 
 CHANGES_WAITING_MAX = 1024
 """Changes that wait for a slow reader. If there are more, it gets the whole state instead."""
@@ -179,10 +179,14 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         except (CatalogError, ValueError) as error:
             self._contact = self._last_contact()  # the transport forgets it when it reconnects
             if self.connected:
-                log.info("%s: contact lost: %s", self, reason_of(error))
+                text = "%(subscription)s: contact lost: %(error)s"
+                log_event(
+                    INFO, "subscription_waits", text, subscription=str(self), error=reason_of(error)
+                )
             elif isinstance(error, NoPath) and not self.known and not self._has_warned:
                 self._has_warned = True  # the name of the data centre may be misspelt
-                log.warning("the %s waits for its data centre: %s", self, error)
+                text = "the %(subscription)s waits for its data centre: %(error)s"
+                log_event(WARNING, "no_datacenter", text, subscription=str(self), error=str(error))
             if not isinstance(error, Unavailable | Indeterminate | OutOfStep):  # these pass
                 self._refusal = error
                 self._wakeup.set()

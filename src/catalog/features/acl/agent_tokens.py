@@ -6,7 +6,7 @@ in `data_dir/tokens.json`, which only the agent's user can read.
 
 from __future__ import annotations
 
-import logging
+from logging import WARNING
 from pathlib import Path
 from typing import Final
 
@@ -16,9 +16,8 @@ from catalog.config.access import AccessConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import CatalogError
 from catalog.features.acl.requests import AgentToken, SetAgentToken
+from catalog.log import log_event
 from catalog.rpc.request import answers
-
-log = logging.getLogger("catalog")
 
 FILE: Final = "tokens.json"
 
@@ -41,10 +40,11 @@ class AgentTokens:
         self._saving = trio.Lock()
         self._saved = (self._file.load() or {}) if config.enabled else {}
         if config.enabled and self.default:
-            log.warning(
+            text = (
                 "HTTP and DNS clients without a token have the permissions of the default token; "
                 "prefer a token for each client, and the dns token"
             )
+            log_event(WARNING, "default_token", text)
 
     def get(self, purpose: AgentToken) -> str:
         """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
@@ -75,7 +75,8 @@ class AgentTokens:
         """Replace a token, and save it; raise `CatalogError` if it cannot be saved."""
         self._saved[request.purpose.value] = request.secret
         if self._file.directory is None:
-            log.warning("this agent has no data_dir: its tokens are lost when it stops")
+            text = "this agent has no data_dir: its tokens are lost when it stops"
+            log_event(WARNING, "tokens_not_saved", text)
             return
         try:
             async with self._saving:  # or an older set of tokens could replace a newer one

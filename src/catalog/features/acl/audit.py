@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from logging import ERROR, WARNING
 from logging.handlers import QueueListener, RotatingFileHandler
 from queue import Full, Queue
 from typing import Any, Final
@@ -19,10 +20,9 @@ from typing import Any, Final
 from catalog.config.access import AccessConfig
 from catalog.errors import StartError
 from catalog.features.acl.resolver import Holder
+from catalog.log import log_event
 from catalog.rpc.needs import Need
 from catalog.rpc.request import Request
-
-log = logging.getLogger("catalog")
 
 LINES_MAX: Final = 10_000
 """Lines that wait to be written."""
@@ -77,11 +77,13 @@ class Audit:
             self._queue.put_nowait(record)
         except Full:
             if not self._missing:
-                log.warning("the audit log is too slow; lines are missing, and requests go on")
+                text = "the audit log is too slow; lines are missing, and requests go on"
+                log_event(WARNING, "audit_slow", text)
             self._missing += 1
         else:
             if self._missing:
-                log.warning("%d lines are missing in the audit log", self._missing)
+                text = "%(count)d lines are missing in the audit log"
+                log_event(WARNING, "audit_gap", text, count=self._missing)
             self._missing = 0
 
 
@@ -104,9 +106,11 @@ class Files(RotatingFileHandler):
         before, self.failure = self.failure, ""
         super().emit(record)
         if before and not self.failure:
-            log.warning("the audit log %s is written again; lines are missing", self.baseFilename)
+            text = "the audit log %(file)s is written again; lines are missing"
+            log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
         elif self.failure and not before:
-            log.error("the audit log cannot be written (%s); requests go on", self.failure)
+            text = "the audit log cannot be written (%(error)s); requests go on"
+            log_event(ERROR, "audit_failed", text, error=str(self.failure))
 
     def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
         """Note a failure; `logging` calls this in an `except` clause."""

@@ -13,10 +13,10 @@ The authorizer knows no single request, command or result; see `catalog.rpc.need
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 from hmac import compare_digest
+from logging import WARNING
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import trio
@@ -30,6 +30,7 @@ from catalog.features.acl.resolver import NOT_FOUND, Holder, Resolver
 from catalog.features.acl.rules import Rule
 from catalog.features.acl.values import ANONYMOUS
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.log import log_event
 from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
 from catalog.rpc.unchecked import evolve_unchecked
@@ -39,8 +40,6 @@ if TYPE_CHECKING:
     from catalog.node.running import RunningNode
     from catalog.node.server import RunningServer
 
-
-log = logging.getLogger("catalog")
 
 Place: TypeAlias = "RunningNode | RunningServer"
 """The node or the server that executes a request; see `Needs`."""
@@ -158,7 +157,7 @@ class Authorizer:
         line = f"{type(request).__name__} would be denied: {why} (from {source})"
         if line not in self._reported and len(self._reported) < REPORTS_MAX:
             self._reported.add(line)
-            log.warning("%s", line)
+            log_event(WARNING, "denied", "%(reason)s", reason=line)
 
 
 class CheckedCaller(Caller):

@@ -5,9 +5,9 @@ The file has no secrets: a token is found by the hash of its secret.
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from hashlib import sha256
+from logging import WARNING
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -15,11 +15,10 @@ import trio
 
 from catalog.errors import ProtocolError
 from catalog.features.acl.values import ResolvedToken
+from catalog.log import log_event
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.unchecked import evolve_unchecked
 from quorumkit.durable_files import write_durably
-
-log = logging.getLogger("catalog")
 
 FILE: Final = "permissions"
 TOKENS_MAX: Final = 1024
@@ -70,7 +69,8 @@ def _write(path: Path, content: Content) -> None:
         path.parent.mkdir(0o700, parents=True, exist_ok=True)
         write_durably(path, dumps(content, Content), mode=0o600)
     except (OSError, ProtocolError) as error:
-        log.warning("%s cannot be written: %s", path, error)
+        text = "%(file)s cannot be written: %(error)s"
+        log_event(WARNING, "not_saved", text, file=str(path), error=str(error))
         with suppress(OSError):
             path.unlink()  # it may have tokens that have ended
 

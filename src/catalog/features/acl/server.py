@@ -5,9 +5,9 @@ The leader creates the configured management token, and deletes tokens that have
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from logging import INFO, WARNING
 from math import inf
 from pathlib import Path
 from time import time
@@ -33,6 +33,7 @@ from catalog.features.acl.resolver import REFRESH_SECONDS, not_found, permission
 from catalog.features.acl.rules import NAMED, UNNAMED
 from catalog.features.acl.tables import TOKEN_TABLE, AccessTables, BootstrapAccess, DeleteToken
 from catalog.features.acl.values import ANONYMOUS, EVERYWHERE, ResolvedToken, Token
+from catalog.log import log_event
 from catalog.rpc.needs import Access
 from catalog.rpc.request import CALLER_ADDRESS, Handler, Request, answers
 from catalog.store.command import Applied
@@ -40,8 +41,6 @@ from catalog.store.command import Applied
 if TYPE_CHECKING:
     from catalog.node.server import RunningServer
 
-
-log = logging.getLogger("catalog")
 
 MANAGED: Final = (Tokens, Policies, Roles, ChangeAccess, Bootstrap, ResolveToken, Authorize)
 """Requests about the replicated tokens, policies and roles."""
@@ -84,7 +83,8 @@ class AccessServer:
             await trio.to_thread.run_sync(self._reset.unlink)
         (created,) = self._tables.tokens(token.accessor)
         source = CALLER_ADDRESS.get() or "this agent"
-        log.warning("access control was bootstrapped from %s: token %s", source, token.accessor)
+        text = "access control was bootstrapped from %(source)s: token %(accessor)s"
+        log_event(WARNING, "acl_bootstrapped", text, source=source, accessor=token.accessor)
         return created
 
     @answers(ResolveToken)
@@ -140,7 +140,8 @@ class AccessServer:
         if secret and table.by_secret(secret) is None:
             token = _management(secret, "Initial Management Token")
             await self._server.replica.propose(BootstrapAccess(token, table.bootstrap or None))
-            log.info("the management token of the configuration was created")
+            text = "the management token of the configuration was created"
+            log_event(INFO, "token_created", text)
         now, next_expiry = time(), inf
         for token in table.tokens():
             if token.expires is None:

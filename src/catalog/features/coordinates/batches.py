@@ -5,8 +5,8 @@ Each flush writes the latest coordinates of a limited number of nodes. The other
 
 from __future__ import annotations
 
-import logging
 from itertools import islice
+from logging import INFO
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -15,6 +15,7 @@ from attrs import frozen
 from catalog.errors import Overloaded
 from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
+from catalog.log import log_event
 from catalog.node.part import Part
 from catalog.rpc.needs import WRITE, need
 from catalog.rpc.request import Answerer, Request, answers, request
@@ -23,8 +24,6 @@ from quorum import QuorumError
 if TYPE_CHECKING:
     from catalog.node.server import RunningServer
 
-
-log = logging.getLogger("catalog")
 
 FLUSH_COMMANDS_MAX: Final = 5
 """Log entries in one flush, with `COORDINATES_MAX` nodes each, as in Consul."""
@@ -73,5 +72,8 @@ class CoordinateBatches(Part):
                 try:
                     await self._server.do(SetCoordinates(batch))
                 except QuorumError as error:
-                    log.info("%d coordinates were not written: %s", len(batch), error)
+                    text = "%(count)d coordinates were not written: %(error)s"
+                    log_event(
+                        INFO, "coordinates_not_written", text, count=len(batch), error=str(error)
+                    )
                     break

@@ -6,7 +6,7 @@ below a rate, as in Consul. Small changes are not sent.
 
 from __future__ import annotations
 
-import logging
+from logging import DEBUG
 from math import dist
 from typing import TYPE_CHECKING, Final
 
@@ -15,13 +15,12 @@ import trio
 from catalog.errors import CatalogError
 from catalog.features.coordinates.batches import UPDATE_SECONDS, UpdateCoordinate
 from catalog.features.coordinates.values import Coordinate
+from catalog.log import log_event
 from catalog.node.part import Part
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
 
-
-log = logging.getLogger("catalog")
 
 RATE_MAX: Final = 64.0
 """Updates per second of all agents together."""
@@ -48,7 +47,8 @@ class CoordinateUpdates(Part):
                 try:
                     await node.ask_as_agent(UpdateCoordinate(here))
                 except CatalogError as error:
-                    log.debug("the coordinate of this node was not updated: %s", error)
+                    text = "the coordinate of this node was not updated: %(error)s"
+                    log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
                 else:
                     self._sent = here
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
+from logging import ERROR
 from typing import Final
 
 import trio
@@ -13,10 +13,9 @@ from catalog.errors import ProtocolError
 from catalog.features.gossip_services.view import PREFIX, GossipView, NodeChecks, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.values import GOSSIP, RAFT, CheckState, Service
+from catalog.log import log_event
 from catalog.rpc.codec import dumps
 from catalog.rpc.unchecked import evolve_unchecked
-
-log = logging.getLogger("catalog")
 
 TEXT_CHARS_MAX: Final = 128
 """The part of a check's output and notes that is published."""
@@ -130,7 +129,8 @@ class RecordPublisher:
             for key in dict.fromkeys((NODE, *keys) if keys else ()):
                 if not await self._write(key):
                     if key not in failed:
-                        log.error("there is no room in gossip for %r", key or "the node's checks")
+                        text = "there is no room in gossip for %(key)r"
+                        log_event(ERROR, "gossip_full", text, key=key or "the node's checks")
                     self._failed[key] = None
                     await self._put(key, None)  # the old record may say that it is healthy
                 keys.pop(key, None)

@@ -10,11 +10,11 @@ values: they are equal on all agents that know the same, so a reader can wait at
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import blake2b
+from logging import WARNING
 from time import time_ns
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -25,14 +25,13 @@ import rumor
 from catalog.config.agent import AgentConfig
 from catalog.features.services.reconcile import ALIVE, SERVERS, node_of
 from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
+from catalog.log import log_event
 from catalog.rpc.codec import loads
 from catalog.rpc.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.cluster.members import KnownAgents
 
-
-log = logging.getLogger("catalog")
 
 Topic: TypeAlias = tuple[str, str]
 """A kind of value and its name; an empty name stands for all values of this kind."""
@@ -206,7 +205,8 @@ class GossipView:
             one = loads(data, Published, validate=True)
             self.check_allowed(one.service.name)
         except ValueError as error:
-            log.warning("ignoring the record %r of agent %r: %s", key, node.name, error)
+            text = "ignoring the record %(key)r of agent %(member)r: %(error)s"
+            log_event(WARNING, "record_ignored", text, key=key, member=node.name, error=str(error))
             return None
         service = evolve_unchecked(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
         return Instance(node, service, ALIVE, one.checks, 0, 0, node_checks)

@@ -23,9 +23,9 @@ and one of them gets it. There is no queue.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
+from logging import DEBUG, INFO
 from random import Random
 from typing import Any, Final
 
@@ -53,6 +53,7 @@ from catalog.features.sessions.table import (
     RenewSession,
 )
 from catalog.features.sessions.values import SessionRecord
+from catalog.log import log_event
 from catalog.rpc.request import Ask, Consistency
 from catalog.store.command import Applied, Refused
 from catalog.store.query import QueryRequest
@@ -60,8 +61,6 @@ from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
-
-log = logging.getLogger("catalog")
 
 RENEW_SHARE: Final = 1 / 3
 """Part of its TTL after which a session is renewed: two renewals may fail."""
@@ -233,7 +232,8 @@ class LiveSession(Lease):
                         self._alive_until = now + self._ttl
                     due = now + self._ttl * RENEW_SHARE
                 except CatalogError as error:
-                    log.info("session %s was not renewed: %s", self.id, error)
+                    text = "session %(session)s was not renewed: %(error)s"
+                    log_event(INFO, "session_not_renewed", text, session=self.id, error=str(error))
                     due = trio.current_time() + self._ttl * RETRY_SHARE
                 await trio.sleep_until(min(due, self._alive_until))
             self.lose(f"session {self.id} could not be renewed for {self._ttl:g} s")
@@ -247,7 +247,8 @@ class LiveSession(Lease):
             try:
                 await self._client.ask(Write(DestroySession(self.id)))
             except CatalogError as error:
-                log.info("session %s ends with its TTL: %s", self.id, error)
+                text = "session %(session)s ends with its TTL: %(error)s"
+                log_event(INFO, "session_not_ended", text, session=self.id, error=str(error))
 
 
 @asynccontextmanager
@@ -350,7 +351,8 @@ class Held(Lease):
                     news = evolve(query, after=reply.index, wait=WAIT_SECONDS)
                     await self.session.wait_news(news)
             except (Unavailable, Indeterminate) as error:
-                log.debug("still waiting for a lock: %s", error)
+                text = "still waiting for a lock: %(error)s"
+                log_event(DEBUG, "lock_waits", text, error=str(error))
                 await trio.sleep(next(pause))
 
     async def _acquire(self, key: str) -> str | None:
@@ -365,7 +367,8 @@ class Held(Lease):
                 command = Acquire(key, self.value, self.session.id)
                 applied: Applied = await self._client.ask(Write(command))
             except (Unavailable, Indeterminate) as error:
-                log.debug("acquiring key %s again: %s", key, error)
+                text = "acquiring key %(key)s again: %(error)s"
+                log_event(DEBUG, "acquire_repeated", text, key=key, error=str(error))
                 await trio.sleep(next(pause))
                 continue
             if applied.ok:
@@ -414,6 +417,7 @@ class Held(Lease):
                 await self._client.ask(Write(command))
                 break
             except CatalogError as error:
-                log.debug("releasing key %s again: %s", self.key, error)
+                text = "releasing key %(key)s again: %(error)s"
+                log_event(DEBUG, "release_repeated", text, key=self.key, error=str(error))
                 await trio.sleep(next(pause))
         self.session.give_back(self.key)

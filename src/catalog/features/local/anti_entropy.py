@@ -8,8 +8,8 @@ made, and writes that failed. The agent's disk is written before the catalog
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
+from logging import ERROR, INFO, WARNING
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
@@ -52,6 +52,7 @@ from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.limits import is_host_name
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import Node, NodeView, Service
+from catalog.log import log_event
 from catalog.rpc.request import Ask, answers
 from catalog.store.command import Refused
 from catalog.store.query import Reply
@@ -61,8 +62,6 @@ from quorumkit.outage import Outage
 if TYPE_CHECKING:
     from catalog.cluster.members import KnownAgents
 
-
-log = logging.getLogger("catalog")
 
 RESUME_SECONDS: Final = 60.0
 """The time after its start in which an agent uses check results from before the restart."""
@@ -168,10 +167,11 @@ class AntiEntropy:
         if (known := before.service) is not None:
             before = evolve(before)  # a copy, to undo a refusal
         elif not is_host_name(service.name):
-            log.warning(
-                "DNS cannot find service %r: names there have letters, digits, '-' and '_' only",
-                service.name,
+            text = (
+                "DNS cannot find service %(service)r: names there have letters, digits, '-' and "
+                "'_' only"
             )
+            log_event(WARNING, "not_in_dns", text, service=service.name)
         if known == service or service.enable_tag_override:
             self._read_again = True  # the catalog's entry may have changed
         self._owners.define(request)
@@ -325,10 +325,19 @@ class AntiEntropy:
         check = self.local.run(check_id)
         status, output = check.state.status, check.state.output
         check.logged = output, trio.current_time()
-        level = logging.INFO if status is Status.PASSING else logging.WARNING
+        level = INFO if status is Status.PASSING else WARNING
         what = self.local.owner(check_id) or f"node {self.local.node.name}"
         line = " ".join(output[:1000].split())
-        log.log(level, "%s is %s: check %r: %s", what, status.value, check_id, line)
+        text = "%(subject)s is %(status)s: check %(check)r: %(output)s"
+        log_event(
+            level,
+            "check_changed",
+            text,
+            subject=what,
+            status=status.value,
+            check=check_id,
+            output=line,
+        )
 
     # Agreement with the catalog.
 
@@ -404,13 +413,14 @@ class AntiEntropy:
         for check_id in expired:
             self._log_status(check_id)
         for service_id in removed:
-            log.warning("service %r was critical for too long; it is removed", service_id)
+            text = "service %(service)r was critical for too long; it is removed"
+            log_event(WARNING, "service_expired", text, service=service_id)
             self._registrations_changed(service_id)
         if removed:
             try:
                 await self._disk.save()
             except CatalogError as error:
-                log.error("%s", error)  # noqa: TRY400 - the text says everything
+                log_event(ERROR, "removal_not_saved", "%(error)s", error=str(error))
         if expired or removed:
             self._wakeup.set()
 
@@ -423,12 +433,13 @@ class AntiEntropy:
         except CatalogError as error:
             is_starting = now < self._started + RETURN_SECONDS
             if is_starting or self._outage.failed(type(error).__name__, now):
-                level = logging.INFO if is_starting else logging.WARNING
-                log.log(level, "changes on this node do not reach the catalog: %s", error)
+                level = INFO if is_starting else WARNING
+                text = "changes on this node do not reach the catalog: %(error)s"
+                log_event(level, "sync_failed", text, error=str(error))
             self._compare_at = trio.current_time() + self._pace.next_attempt(self._agents())
             return
         if self._outage.ended():
-            log.warning("changes on this node reach the catalog again")
+            log_event(WARNING, "sync_goes_on", "changes on this node reach the catalog again")
         if everything:
             if outputs:
                 self._outputs_at = now + self._pace.next_outputs()
@@ -551,5 +562,6 @@ class AntiEntropy:
         index, errors = await self._tokens.write(changes)
         self._index = max(self._index, index)
         for key in errors.keys() - self._errors.keys():
-            log.warning("the catalog does not have %r: %s", key or "the node", errors[key])
+            text = "the catalog does not have %(key)r: %(error)s"
+            log_event(WARNING, "sync_refused", text, key=key or "the node", error=str(errors[key]))
         return errors

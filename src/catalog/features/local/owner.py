@@ -7,11 +7,11 @@ restarted, so the program registers again.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from logging import WARNING
 from time import time_ns
 from typing import TYPE_CHECKING
 from uuid import uuid4
@@ -21,6 +21,7 @@ import trio
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
 from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.values import Service
+from catalog.log import log_event
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
 from quorumkit.outage import Outage
@@ -28,7 +29,6 @@ from quorumkit.outage import Outage
 if TYPE_CHECKING:
     from catalog.node.client import Registry
 
-log = logging.getLogger("catalog")
 
 DEREGISTER_SECONDS = 2.0
 """The timeout for deregistering at the end of `registered`. The agent then continues alone."""
@@ -93,12 +93,16 @@ async def _register_again(
             await registry.ask(request)
         except (CatalogError, ValueError) as error:
             if outage.failed(type(error).__name__, trio.current_time()):
-                log.warning("service %r is not registered yet: %s", request.service.id, error)
+                text = "service %(service)r is not registered yet: %(error)s"
+                log_event(
+                    WARNING, "not_registered", text, service=request.service.id, error=str(error)
+                )
             await trio.sleep(next(pause))
         else:
             report(connected=True)
             if outage.ended():
-                log.warning("service %r is registered again", request.service.id)
+                text = "service %(service)r is registered again"
+                log_event(WARNING, "registered_again", text, service=request.service.id)
             return
 
 

@@ -6,12 +6,12 @@ definition of the latest, and becomes critical when the last one ends without de
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hmac import compare_digest
 from itertools import takewhile
+from logging import WARNING
 from math import inf
 from typing import Final
 
@@ -21,8 +21,7 @@ from catalog.features.local.registrations import LocalState, Registration
 from catalog.features.local.requests import Hold, Register
 from catalog.features.local.tokens import TokenWriter
 from catalog.features.services.values import Service
-
-log = logging.getLogger("catalog")
+from catalog.log import log_event
 
 RETURN_SECONDS: Final = 10.0
 """The time after its start in which an agent waits for programs to register again."""
@@ -161,7 +160,8 @@ class Owners:
     def vacate(self, key: str, reason: str | None) -> None:
         """Make a service critical for this reason; `None` undoes that."""
         if reason is not None:
-            log.warning("%s is critical: %s", key, reason)
+            text = "%(service)s is critical: %(reason)s"
+            log_event(WARNING, "owner_lost", text, service=key, reason=reason)
         self._local.vacate(key, reason)
         self._changed(key)
 

@@ -13,9 +13,9 @@ until the next probe. Results older than `RESULT_SECONDS` are ignored, except th
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from hashlib import blake2b
+from logging import DEBUG, WARNING
 from math import inf
 from pathlib import Path
 from time import time
@@ -28,11 +28,10 @@ from catalog.config.saved_files import read_saved
 from catalog.errors import ProtocolError, StartError
 from catalog.features.services.checks import Check, Status
 from catalog.features.services.values import Service
+from catalog.log import log_event
 from catalog.rpc.codec import dumps, loads
 from quorumkit.durable_files import write_durably
 from quorumkit.versions import check_header
-
-log = logging.getLogger("catalog")
 
 T = TypeVar("T")
 
@@ -138,7 +137,8 @@ class RegistrationFiles:
             temporary.write_bytes(_sealed(dumps(Results(time(), tuple(results.items())))))
             temporary.replace(path)
         except (OSError, ProtocolError) as error:
-            log.warning("the results of checks cannot be saved: %s", error)
+            text = "the results of checks cannot be saved: %(error)s"
+            log_event(WARNING, "checks_not_saved", text, error=str(error))
 
     def load_results(self) -> dict[str, CheckResult]:
         """Return the results that still count; none if the file is missing or damaged."""
@@ -146,7 +146,8 @@ class RegistrationFiles:
             results = _unsealed(self._results.read_bytes(), Results)
             stopped = time() - self._results.stat().st_mtime
         except (OSError, ProtocolError) as error:
-            log.debug("there are no results of checks from before: %s", error)
+            text = "there are no results of checks from before: %(error)s"
+            log_event(DEBUG, "checks_not_loaded", text, error=str(error))
             return {}
         age = time() - results.saved - SAVE_SECONDS
         return {

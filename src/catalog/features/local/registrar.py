@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
+from logging import INFO, WARNING
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -23,15 +23,13 @@ from catalog.features.local.requests import Deregister, Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import RESTORED, node_of
+from catalog.log import log_event
 from catalog.node.part import Part
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
 from catalog.statistics import Gauge
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
-
-
-log = logging.getLogger("catalog")
 
 
 class Publishing(Part, ABC):
@@ -101,7 +99,8 @@ class Registrar(Registrations):
         try:
             await self.anti_entropy.clear()
         except CatalogError as error:
-            log.warning("%s leaves with services registered: %s", self._node.name, error)
+            text = "%(node)s leaves with services registered: %(error)s"
+            log_event(WARNING, "services_left", text, node=self._node.name, error=str(error))
 
     def gauges(self) -> Iterator[Gauge]:
         """Count the services, and the checks by status."""
@@ -119,7 +118,8 @@ class Registrar(Registrations):
             known = self.local.registrations.get(request.service_id)
             if known is None or not known.is_from(request.owner, request.acl_token):
                 raise
-        log.info("the owner of service %r withdraws it with a denied token", request.service_id)
+        text = "the owner of service %(service)r withdraws it with a denied token"
+        log_event(INFO, "service_withdrawn", text, service=request.service_id)
         return await self.anti_entropy.deregister(evolve(request, acl_token=""))
 
     async def _count_services(self, route: Handler, request: Request[Any]) -> Any:

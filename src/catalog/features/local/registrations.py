@@ -12,10 +12,10 @@ which the service has no owner, as during the reload of a web server.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from hmac import compare_digest
+from logging import ERROR
 from math import inf
 
 from attrs import Factory, define, evolve
@@ -28,10 +28,9 @@ from catalog.features.local.requests import LocalCheck, Register
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
 from catalog.features.services.values import GOSSIP, CheckState, Node, Service
+from catalog.log import log_event
 from catalog.rpc.unchecked import evolve_unchecked
 from quorumkit.deadlines import Deadlines
-
-log = logging.getLogger("catalog")
 
 NODE = ""
 """The key of the node itself among the services."""
@@ -525,4 +524,5 @@ def _logged_errors(what: str) -> Iterator[None]:
     try:
         yield
     except (NotRegistered, ValueError) as error:
-        log.error("%r is not registered again: %s", what, error)  # noqa: TRY400 - it says it all
+        text = "%(subject)r is not registered again: %(error)s"
+        log_event(ERROR, "not_restored", text, subject=what, error=str(error))

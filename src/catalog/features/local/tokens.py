@@ -10,10 +10,10 @@ No other token is tried for a definition that the servers have never accepted.
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from logging import INFO
 from typing import Final
 
 from catalog.errors import CatalogError, PermissionDenied, TokenNotFound
@@ -24,10 +24,9 @@ from catalog.features.services.checks import Status
 from catalog.features.services.commands import DeregisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import RAFT, NodeView
+from catalog.log import log_event
 from catalog.rpc.request import Ask, Request
 from catalog.store.query import Reply
-
-log = logging.getLogger("catalog")
 
 AGENT: Final = ""
 """A request without a token gets that of the agent."""
@@ -100,7 +99,8 @@ class TokenWriter:
         if key != NODE and self._is_out_of_use(key):
             removal = key, DeregisterService(self._local.node.name, key)
             if not (await write_batches(self._ask, [removal], {}))[1]:
-                log.info("service %r is out of use and has no valid token, so it is removed", key)
+                text = "service %(service)r is out of use and has no valid token, so it is removed"
+                log_event(INFO, "service_abandoned", text, service=key)
         return 0
 
     def _is_out_of_use(self, key: str) -> bool:

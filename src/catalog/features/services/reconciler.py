@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from logging import INFO, WARNING
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -17,14 +17,13 @@ from catalog.cluster.requests import MemberHealth
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.reconcile import RESTORED, SERVERS, MemberView, node_of, reconcile
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
+from catalog.log import log_event
 from catalog.node.part import Part
 from catalog.store.transactions import batches
 
 if TYPE_CHECKING:
     from catalog.node.server import RunningServer
 
-
-log = logging.getLogger("catalog")
 
 RECONCILE_SECONDS: Final = 60.0
 """The time between two full comparisons of gossip with the catalog, as in Consul."""
@@ -75,7 +74,8 @@ class Reconciler(Part):
         for command in batches(operations):
             applied = await self._server.propose(command)
             if not applied.ok:
-                log.info("reconciliation: %s", applied.detail)
+                text = "reconciliation: %(error)s"
+                log_event(INFO, "reconcile_refused", text, error=applied.detail)
         return self._interval
 
     def _members(self, nodes: Iterable[str]) -> dict[str, MemberView]:
@@ -88,5 +88,6 @@ class Reconciler(Part):
             try:
                 members[name] = MemberView(node_of(known), known.health, known.address[1])
             except (TypeError, ValueError) as error:
-                log.warning("ignoring member %r: its metadata is invalid: %s", name, error)
+                text = "ignoring member %(member)r: its metadata is invalid: %(error)s"
+                log_event(WARNING, "member_ignored", text, member=name, error=str(error))
         return members
