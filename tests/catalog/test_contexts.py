@@ -115,13 +115,15 @@ async def test_leaving_is_bounded(agent, autojump_clock):
 
 async def test_a_registration_is_repeated_after_a_restart_of_the_agent(agent, autojump_clock):
     """It is retried with the same owner until it succeeds."""
-    async with agent.registered(WEB):
+    async with agent.registered(WEB) as listing:
         agent.failures[Register] = NoLeader("starting")
         agent.restarted.set()
         await trio.sleep(20)
         assert len(agent.asked) > 3
+        assert not listing.connected
         agent.failures.clear()
         await trio.sleep(20)
+        assert listing.connected
         count = len(agent.asked)
         await trio.sleep(100)
 

@@ -271,7 +271,7 @@ class Keeper:
     def _begin(self, kept: KeptRow[Any], applied: Applied, sent: float) -> bool:
         """Begin to renew a row; return false if too little of its first period is left."""
         _, kept._ttl = applied.result()
-        if trio.current_time() > sent + 2 * RENEW_SHARE * kept._ttl:
+        if trio.current_time() > sent + 2 * RENEW_SHARE * kept._ttl or kept._block_ended.is_set():
             return False
         kept._extend(sent)
         if self._pause is None:
