@@ -66,7 +66,7 @@ def only_the_code_compared(patch):
 )
 def removed_triggers_trusted(patch):
     """A server replays its log without the triggers of a table that its release has removed."""
-    patch.setattr("quorum.machine.command_code.TRIGGERS_OF", "no such name")
+    patch.setattr("catalog.store.machine.is_own", lambda _: False)
 
 
 @broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))

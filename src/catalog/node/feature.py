@@ -21,6 +21,8 @@ from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query, request_class
+from catalog.store.table import Table
+from quorum.machine.command_code import identity_of
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode
@@ -58,6 +60,8 @@ class Feature:
     def __attrs_post_init__(self) -> None:
         if "," in self.name or ":" in self.name:  # they separate features and versions in gossip
             raise ConfigError(f"the name of a feature cannot contain ',' or ':': {self.name!r}")
+        rows = [table.row for table in self.tables if isinstance(table, Table)]
+        identity_of([*self.commands, *rows])  # read their files at the import
 
 
 def requests_of(

@@ -24,6 +24,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import RowChange
 from catalog.store.topics import Group, Topic
 from catalog.store.watchers import Callback, Watchers
+from quorum.machine.command_code import identity_of
 from quorum.objects.active_schema import ActiveSchema, Schemas
 from quorumkit.functions import is_deferred
 
@@ -230,6 +231,7 @@ def _added(triggers: list[Any], table: BaseTable[Any, Any], trigger: F) -> F:
         raise ConfigError(
             f"the trigger {trigger!r} would never run: define it with `def`, and without `yield`"
         )
+    identity_of([trigger])  # read its files at the import
     triggers.append((table, trigger))
     return trigger
 

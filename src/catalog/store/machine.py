@@ -12,9 +12,12 @@ from catalog.store.command import Applied, Command
 from catalog.store.restore import PENDING_RESTORE
 from catalog.store.snapshot import HEADER
 from catalog.store.store import ReplicatedStore
+from catalog.store.table import Table
+from catalog.store.transactions import parts_of
+from catalog.store.versions import RaiseVersions
 from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
-from quorum.machine.command_code import TRIGGERS_OF, checksum_of_code
+from quorum.machine.command_code import CommandCode, identity_of, is_own
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
 from quorum.objects.active_schema import ActiveSchema, release_of, stopped_by_data
@@ -68,14 +71,23 @@ class StoreMachine(StateMachine):
         return HEADER + b"%d" % self.release if self._db.drops_data else HEADER
 
     @property
-    def command_code(self) -> dict[str, int]:
-        """A checksum of each command, and of the triggers of each table."""
+    def command_code(self) -> CommandCode:
+        """The application's commands, triggers and classes of rows."""
         schema = self._db.schema
-        code = {tag: checksum_of_code([kind.apply], kind) for tag, kind in schema.commands.items()}
-        for name, table in schema.tables.items():
-            triggers = [trigger for _, trigger in (*table.change_triggers, *table.commit_triggers)]
-            code[TRIGGERS_OF + name] = checksum_of_code(triggers)
-        return code
+        tables = schema.tables.values()
+        triggers = [one for it in tables for _, one in (*it.change_triggers, *it.commit_triggers)]
+        rows = [table.row for table in tables if isinstance(table, Table)]
+        identity = identity_of([*schema.commands.values(), *triggers, *rows])
+        return CommandCode(identity, self._calls_own_code, any(map(is_own, triggers)))
+
+    def _calls_own_code(self, payload: bytes) -> bool:
+        schema = self._db.schema
+        try:
+            kinds = set(map(type, parts_of(schema.decode(payload, active=self._db.active))))
+        except ProtocolError:
+            return True
+        # The kernel's commands have no owner, and work on any feature's tables.
+        return any(is_own(kind) or kind not in schema.owners for kind in kinds - {RaiseVersions})
 
     def apply(self, entries: Entries) -> Sequence[int | bytes | WithoutResult]:
         """Apply entries, and return their outcomes in the encoding in which sessions keep them.

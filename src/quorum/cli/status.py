@@ -4,7 +4,7 @@
 
 One address is enough, because that server names the others. Each server answers for itself, so
 this also works without a leader. A release is the version of the class, and a checksum of its types
-and commands: servers with the same code and the same version of Python show the same one.
+and code: servers with the same files, or the same `__release__`, show the same one.
 
 The last line says how many servers the cluster can lose now. Only voters that are ready count.
 

@@ -1,46 +1,62 @@
-"""Checksums of the code of commands, by which a server notices that a command was edited.
+"""The identity of an application's code: a hash of its files, or a declared `__release__`.
 
-A checksum covers a function's bytecode, and what the function reaches by name in the application's
-own code: other functions, methods and constants. It does not cover libraries, files or objects
-that are looked up while the command runs. So an equal checksum is good evidence, but no proof.
-`quorum.trio.replay_check` therefore compares states and results first, and relies on these
-checksums only for the commands after the last digest of the state.
+The files are those that define the commands, and the application's files that these import
+(`quorum.machine.source_files`). They are read at the import, because a deployment may replace them
+while the process runs. Code without a file gets a random identity, so it always counts as edited.
+
+Libraries, settings, data files and closures are not covered. So an equal identity is good evidence,
+but no proof, and `quorum.trio.replay_check` compares states and results first.
 """
 
 from __future__ import annotations
 
-import re
+import builtins
+import inspect
 import sys
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
-from datetime import date, timedelta
-from enum import Enum
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from numbers import Number
-from types import CodeType, FunctionType, ModuleType
+from hashlib import sha256
+from secrets import token_hex
 from typing import Any, Final
-from zlib import crc32
 
+from attrs import frozen
+
+from quorum.core.messages import Entry, Kind
+from quorum.machine.session_requests import MAGIC, Request, without_envelope
 from quorum.machine.sessions import Sessions
+from quorum.machine.source_files import hash_files, is_library
 from quorum.machine.state_machine import OnDisk, StateMachine
 
-_LIBRARIES: Final = frozenset({"quorum", "catalog", "quorumkit", *sys.stdlib_module_names})
-"""The packages whose code an application does not edit."""
+_HASH: Final = "__quorum_files__"
+"""The attribute in which a method or a module keeps the hash that its files had at the import."""
 
-_CONSTANTS: Final = (type(None), Number, str, bytes, Enum, date, timedelta, re.Pattern)
-
-_INITIALIZERS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
-"""The methods that run when a command creates an object, although it does not name them."""
-
-TRIGGERS_OF: Final = "the triggers of "
-"""With the name of a table of `catalog`, the key of the checksum of that table's triggers."""
-
-ITEMS_MAX: Final = 1000
-"""A larger collection in a global variable is data rather than code, and is left out."""
+_PROCESS: Final = token_hex()
+"""Makes the identity of code without a file differ from that in any other process."""
 
 
-def command_code_of(machine: StateMachine) -> Mapping[str, int] | None:
-    """Return the checksum of each command of a replicated class or of a `catalog` store.
+@frozen
+class CommandCode:
+    """What a replicated class or a `catalog` store knows about the application's code in it."""
+
+    identity: int
+    """See `identity_of`."""
+    is_called_by: Callable[[bytes], bool]
+    """Returns False for an encoded command that calls only the library, such as a `Lock`."""
+    has_triggers: bool = False
+    """True if the library's commands can run the application's code, too."""
+
+    def runs_in(self, entry: Entry) -> bool:
+        """Return whether this entry may run the application's code."""
+        if entry.kind != Kind.COMMAND:
+            return entry.kind == Kind.VERSION
+        payload = entry.payload
+        if payload.startswith(MAGIC) and not payload.startswith(MAGIC + bytes([Request.COMMAND])):
+            return False  # it only opens, renews or closes a session
+        return self.has_triggers or self.is_called_by(without_envelope(payload))
+
+
+def command_code_of(machine: StateMachine) -> CommandCode | None:
+    """Return the code of a replicated class or of a `catalog` store.
 
     Return None for any other machine. Its author decides what happens to old commands.
     """
@@ -50,105 +66,64 @@ def command_code_of(machine: StateMachine) -> Mapping[str, int] | None:
     return getattr(inner, "command_code", None)
 
 
-def edited_code(before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
-    """Return the names of the code that may give old log entries another effect.
-
-    A removed command is not among them, because a server stops at an entry that calls it. But no
-    entry names a trigger, so a server would replay its log without a removed one, and lose rows.
-    """
-    removed_triggers = {name: 0 for name in before if name.startswith(TRIGGERS_OF)}
-    now = {**removed_triggers, **now}
-    return sorted(name for name in now if before.get(name, now[name]) != now[name])
+def identity_of(roots: Iterable[object]) -> int:
+    """Return 64 bits that identify these classes or functions; 0 if all are the library's."""
+    parts = sorted({part for root in roots for part in _describe(_definition(root))})
+    return int.from_bytes(sha256(" ".join(parts).encode()).digest()[:8]) if parts else 0
 
 
-def checksum_of_code(functions: Iterable[object], owner: type | None = None) -> int:
-    """Return a checksum of functions, or methods of `owner`; 0 if all are part of a library."""
-    functions = list(functions)
-    walk = _Walk({_package_of(each) for each in (*functions, owner)}, owner)
-    return crc32("\n".join(part for each in functions for part in walk.parts(each)).encode())
+def note_import(method: Callable[..., Any]) -> None:
+    """Let a method keep the present hash of its files, also when its module is reloaded later."""
+    if is_own(method):
+        method.__dict__[_HASH] = _hash_of_module(method) or token_hex()
 
 
-class _Walk:
-    """Describes code, and all that it refers to, by strings that are equal in each process."""
-
-    def __init__(self, own_packages: set[str], owner: type | None) -> None:
-        self._own_packages = own_packages
-        self._owners = [] if owner is None else [owner]
-        self._seen: dict[int, object] = {}
-
-    def parts(self, value: Any) -> Iterator[str]:
-        """Yield the description of a value, or nothing if it is neither code nor a constant."""
-        if isinstance(value, _CONSTANTS):
-            yield ascii(value)
-        elif isinstance(value, tuple) and len(value) <= ITEMS_MAX:
-            yield from (part for item in value for part in self.parts(item))
-        elif id(value) not in self._seen:
-            self._seen[id(value)] = value
-            yield from self._parts_of_object(value)
-
-    def _parts_of_object(self, value: Any) -> Iterator[str]:
-        match value:
-            case set() | frozenset() if len(value) <= ITEMS_MAX:
-                yield from sorted(ascii(item) for item in value if isinstance(item, _CONSTANTS))
-            case list() if len(value) <= ITEMS_MAX:
-                yield from self.parts(tuple(value))
-            case dict() if len(value) <= ITEMS_MAX:
-                yield from self.parts(tuple(value.items()))
-            case CodeType():
-                yield f"{value.co_code.hex()} {value.co_exceptiontable.hex()} {value.co_names!a}"
-                yield from self.parts(value.co_consts)
-            case FunctionType() if self._is_own(value):
-                yield from self._parts_of_function(value)
-            case property():
-                yield from self.parts((value.fget, value.fset))
-            case partial():
-                yield from self.parts((value.func, value.args, value.keywords))
-            case type() if self._is_own(value):
-                yield from self._look_up(_INITIALIZERS, self._namespaces(value))
-            case _ if callable(value) or isinstance(value, classmethod):
-                if (wrapped := getattr(value, "__wrapped__", None)) is not None:
-                    yield from self.parts(wrapped)
-
-    def _parts_of_function(self, function: FunctionType) -> Iterator[str]:
-        cells = []
-        for cell in function.__closure__ or ():
-            with suppress(ValueError):  # the variable has no value yet
-                cells.append(cell.cell_contents)
-        code = function.__code__
-        yield from self.parts((code, function.__defaults__, function.__kwdefaults__, *cells))
-        # `order.total()` may call the method of any class that the function's module knows.
-        namespaces: list[Mapping[str, Any]] = [function.__globals__]
-        for holder in (*self._owners, *cells, *function.__globals__.values()):
-            namespaces += self._namespaces(holder)
-        yield from self._look_up(sorted(_names_in(code)), namespaces)
-
-    def _look_up(self, names: Iterable[str], spaces: list[Mapping[str, Any]]) -> Iterator[str]:
-        for name in names:
-            found = {id(space[name]): space[name] for space in spaces if name in space}
-            yield from self.parts(tuple(found.values()))
-
-    def _namespaces(self, holder: object) -> list[Mapping[str, Any]]:
-        if issubclass(type(holder), type):  # `isinstance` would evaluate a proxy such as Flask's
-            return [vars(base) for base in holder.__mro__ if self._is_own(base)]  # type: ignore[attr-defined]
-        return [vars(holder)] if type(holder) is ModuleType and self._is_own(holder) else []
-
-    def _is_own(self, value: object) -> bool:
-        """Return whether a function, class or module belongs to the application."""
-        package = _package_of(value)
-        if package in _LIBRARIES:
-            return False
-        file = getattr(sys.modules.get(package), "__file__", None) or ""
-        return package in self._own_packages or not re.search("(site|dist)-packages", file)
+def is_own(code: object) -> bool:
+    """Return whether a class or a function is a part of the application."""
+    defined = _definition(code)
+    if defined.__module__ == "builtins":  # `exec` gives its classes this module, too
+        return getattr(builtins, defined.__name__, None) is not defined
+    return not is_library(str(defined.__module__))
 
 
-def _package_of(value: object) -> str:
-    if type(value) is FunctionType:  # a wrapper has the `__module__` of the function in it
-        name = value.__globals__.get("__name__")
-    else:
-        name = value.__name__ if type(value) is ModuleType else getattr(value, "__module__", None)
-    return str(name).partition(".")[0]
+def declared_release(code: object) -> object:
+    """Return the `__release__` of a class, or else that of its module; None if there is none."""
+    return getattr(code, "__release__", _globals(code).get("__release__"))
 
 
-def _names_in(code: CodeType) -> set[str]:
-    inner = (_names_in(each) for each in code.co_consts if isinstance(each, CodeType))
-    return set(code.co_names).union(*inner)
+def _describe(root: Any) -> Iterator[str]:
+    if (release := declared_release(root)) is not None:
+        yield f"release {release}"
+        return
+    for code in filter(is_own, getattr(root, "__mro__", [root])):
+        # One file may define several classes or triggers, of which the application chooses some.
+        yield code.__qualname__
+        methods = filter(callable, vars(code).values())
+        noted = [vars(each)[_HASH] for each in methods if _HASH in getattr(each, "__dict__", ())]
+        yield from noted or [_hash_of_module(code) or f"{_PROCESS} {id(code)}"]
+
+
+def _hash_of_module(code: object) -> str | None:
+    """Return the hash of the files of this code's module, which are read once for each import."""
+    namespace = _globals(code)
+    if (release := namespace.get("__release__")) is not None:
+        return f"release {release}"
+    spec = namespace.get("__spec__")  # a reload keeps the globals, but replaces this
+    if _HASH not in namespace or namespace[_HASH][0] is not spec:
+        namespace[_HASH] = spec, hash_files(namespace)
+    hashed: str | None = namespace[_HASH][1]
+    return hashed
+
+
+def _globals(code: object) -> dict[str, Any]:
+    defined = _definition(code)
+    module = None if is_library(str(defined.__module__)) else sys.modules.get(defined.__module__)
+    return getattr(defined, "__globals__", vars(module) if module else {})
+
+
+def _definition(code: Any) -> Any:
+    """Return the function or the class behind a decorator, a `partial` or a callable object."""
+    if isinstance(code, partial):
+        return _definition(code.func)
+    code = inspect.unwrap(code)
+    return code if hasattr(code, "__qualname__") else type(code)

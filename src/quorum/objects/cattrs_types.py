@@ -472,8 +472,8 @@ def _plain_decimal(value: Any) -> Any:
     return (Context(capitals=1).to_sci_string(value),) if is_special else value
 
 
-def _typed_decimal(plain: Any) -> Decimal:
-    if isinstance(plain, Decimal):
+def _typed_decimal(plain: Any) -> Decimal | int:
+    if isinstance(plain, Decimal | int):  # `sum([])` stays an int, as in a float field
         return plain
     return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(str(plain))
 

@@ -29,6 +29,7 @@ from typing import (
 import cbor2
 
 from quorum.errors import AppliedWithoutResult, ConfigError
+from quorum.machine.command_code import note_import
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
@@ -399,6 +400,7 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
     """Return the wrapper that replaces a command's method, and refuses direct calls."""
     # `wraps` copies this mark to our wrapper, and to those of outer decorators.
     known.method.__dict__[_MARK] = known
+    note_import(known.method)
 
     @wraps(known.method)
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+from quorum.machine.command_code import note_import
 from quorumkit.functions import is_deferred, signature_of
 
 F = TypeVar("F", bound=Callable[[Any], None])
@@ -43,6 +42,7 @@ def migration(version: int) -> Callable[[F], F]:
                 "`yield`, and take no argument but `self`"
             )
         method.__dict__[_MARK] = version
+        note_import(method)
         return method
 
     return mark
@@ -50,24 +50,12 @@ def migration(version: int) -> Callable[[F], F]:
 
 def is_migration(method: object) -> bool:
     """Return whether a method is marked with `@migration`."""
-    return inspect.isfunction(method) and _MARK in method.__dict__
+    return isinstance(getattr(method, _MARK, None), int)
 
 
 def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
     """Yield the migrations of a class with their versions, sorted by their names."""
     for name in dir(kind):
         method: Any = getattr(kind, name, None)
-        if isinstance(getattr(method, _MARK, None), int):
+        if is_migration(method):
             yield method.__dict__[_MARK], method
-
-
-def source_of(method: Callable[[Any], None]) -> tuple[int, str]:
-    """Return the first line of a migration, and the text of its module if that is installed.
-
-    These go into the number of the release, so a corrected migration counts as a new release.
-    Unlike bytecode, they are the same in every version of Python.
-    """
-    method, text = inspect.unwrap(method), ""
-    with suppress(OSError, TypeError):
-        text = inspect.getsource(inspect.getmodule(method) or method)
-    return method.__code__.co_firstlineno, text

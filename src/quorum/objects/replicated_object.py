@@ -37,7 +37,7 @@ import cbor2
 
 from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
-from quorum.machine.command_code import checksum_of_code
+from quorum.machine.command_code import CommandCode, declared_release, identity_of, is_own
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
@@ -65,7 +65,7 @@ from quorum.objects.commands import (
 from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
 from quorum.objects.inner_calls import may_call_with_moment
-from quorum.objects.migrations import migrations_of, source_of
+from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types
 from quorum.objects.running import IN_QUERY, NOW, Moment, Running, context_of
@@ -138,8 +138,10 @@ class Replicated(StateMachine, Generic[S]):
         self._parse_schemas = lru_cache(PARSED_MAX)(partial(ActiveSchema, own=self.schemas))
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
-        sources = [source_of(method) for _, _, method in self.migrations]
-        self.release = release_of(self.schemas, sources or None)
+        self.command_code = CommandCode(identity_of_object(state), self._calls_own_code)
+        # A rehearsal proves something only about the migrations that ran in it.
+        migrations = self.command_code.identity if self.migrations else None
+        self.release = release_of(self.schemas, migrations)
         self.version = max(
             [found.command.version for found in self._commands.values()]
             + [version for version, _, _ in self.migrations]
@@ -232,18 +234,6 @@ class Replicated(StateMachine, Generic[S]):
     def paths(self) -> list[Path]:
         """The paths of the object itself and of all its parts that have commands."""
         return sorted({(), *(found.path for found in self._commands.values())})
-
-    @property
-    def command_code(self) -> dict[str, int]:
-        """A checksum of each command and migration; see `quorum.machine.command_code`."""
-        code = {}
-        for name, found in self._commands.items():
-            kind = type(part_of(self.state, found.path))
-            code[name] = checksum_of_code([getattr(kind, found.attribute)], kind)
-        for version, path, method in self.migrations:
-            name = ".".join((*path, f"{method.__name__} (version {version})"))
-            code[name] = checksum_of_code([method], type(part_of(self.state, path)))
-        return code
 
     @property
     def uses_moments(self) -> bool:
@@ -348,6 +338,14 @@ class Replicated(StateMachine, Generic[S]):
 
     # Helpers.
 
+    def _calls_own_code(self, payload: bytes) -> bool:
+        try:
+            names = {cbor2.loads(call)[0] for call in split_calls(payload) or [payload] if call}
+            paths = [self._commands[name].path for name in names - {""}]
+        except (cbor2.CBORDecodeError, LookupError, TypeError):
+            return True
+        return any(is_own(type(part_of(self._initial, path))) for path in paths)
+
     def _install(self, state: S, schema: ActiveSchema | None) -> None:
         self.state, self.schema, self._former = state, schema, None
         self._is_unchanged = False
@@ -448,6 +446,21 @@ class Replicated(StateMachine, Generic[S]):
 def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
     """Return the state machine for an object with commands. Its `machine` is a `Replicated`."""
     return Sessions(Replicated(state, call_bytes_max=call_bytes_max), **limits)
+
+
+def identity_of_object(state: object) -> int:
+    """Return the identity of the code of an object and of its parts; see `identity_of`."""
+    if declared_release(type(state)) is not None:
+        return identity_of([type(state)])
+    parts = [state]
+    for part in parts:  # the list grows meanwhile
+        values = (getattr(part, name) for name in field_names(part.__class__) or ())
+        parts += filter(_has_fields, values)
+    kinds = set(map(type, parts))
+    has_code = any(
+        _marked_methods(kind) or any(migrations_of(kind)) for kind in filter(is_own, kinds)
+    )
+    return identity_of(kinds) if has_code else 0
 
 
 def part_of(state: Any, path: Path) -> Any:

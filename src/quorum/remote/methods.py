@@ -59,7 +59,14 @@ def check_query(query: Callable[..., Any]) -> None:
         raise TypeError(f"{query.__qualname__} is a command: use `do`")
     if is_migration(query):
         raise TypeError(f"{query.__qualname__} is a migration: only an upgrade calls it")
-    if not inspect.isfunction(query) or (
+    # A compiled method is no Python function, but it has a name and annotations.
+    is_method = inspect.isfunction(query) or (
+        callable(query)
+        and hasattr(query, "__annotations__")
+        and hasattr(query, "__name__")
+        and not (inspect.ismethod(query) or inspect.isclass(query))
+    )
+    if not is_method or (
         query.__name__.startswith(("_", "<")) and query.__name__ not in CONTAINER_QUERIES
     ):
         raise TypeError(

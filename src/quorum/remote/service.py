@@ -459,8 +459,9 @@ class Service:
 
 def describe_release(machine: StateMachine) -> str:
     """Return the version of a machine, and a checksum of its types and of its commands' code."""
-    code = sorted((command_code_of(machine) or {}).items())
-    return f"{machine.version} ({crc32(repr((machine.release, code)).encode()):08x})"
+    code = command_code_of(machine)
+    identity = code.identity if code else 0
+    return f"{machine.version} ({crc32(repr((machine.release, identity)).encode()):08x})"
 
 
 def _is_batch(request: list[Any]) -> bool:

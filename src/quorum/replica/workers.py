@@ -16,6 +16,7 @@ from typing import Any, Final
 import trio
 
 from quorum.errors import ConfigError
+from quorum.objects.replicated_object import identity_of_object
 from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.replica.serve import serve
 from quorum.settings import Settings, load_settings
@@ -62,6 +63,7 @@ async def serve_and_connect(
             "the workers cannot find a server that has no fixed port: give one, for example with "
             "`listen='127.0.0.1:7000'`"
         )
+    identity_of_object(state)  # read the files now: this worker may serve after they were replaced
     open_server = partial(serve, state, exit_on_failure=exit_on_failure, **settings)
     state_type = getattr(state, "__orig_class__", type(state))
     await trio.to_thread.run_sync(RealDisk().make_directory, found.directory)

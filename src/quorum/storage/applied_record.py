@@ -1,7 +1,7 @@
 """The record of what a server has applied, with which it checks its replay after a crash. No I/O.
 
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
-    code       length u32 · CRC-32 u32 · JSON with the server ID and the checksums of the commands
+    code       length u32 · CRC-32 u32 · JSON with the server ID and the identity of the code
 
 The progress is overwritten before each answer, but never synced. So it survives a crash of the
 process, but may be outdated after a power cut. The code is written and synced once for each start.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
@@ -31,8 +31,9 @@ class AppliedRecord:
     """What a server knew about its state machine when it last answered."""
 
     server_id: ServerId
-    code: Mapping[str, int]
-    """The checksum of each command; see `quorum.machine.command_code`."""
+    code: int
+    has_triggers: bool
+    """See `quorum.machine.command_code.CommandCode`, whose identity `code` is."""
     digests: tuple[Digest, ...]
     """Sorted by index; the last one is at the last applied entry. `state` may be empty."""
     term: Term
@@ -55,9 +56,14 @@ def pack_progress(
     return _sealed(_STOP.pack(term, led_term, is_outvoted) + b"".join(rows))
 
 
-def pack_record(progress: bytes, server_id: ServerId, code: Mapping[str, int]) -> bytes:
+def pack_record(progress: bytes, server_id: ServerId, code: int, *, has_triggers: bool) -> bytes:
     """Encode a whole record."""
-    described = json.dumps({"server_id": server_id, "code": dict(code)}).encode()
+    fields = {
+        "server_id": server_id,
+        "code": {"": code},  # 0.4 has a checksum for each command here
+        "has_triggers": has_triggers,
+    }
+    described = json.dumps(fields).encode()
     return progress.ljust(SECTOR, b"\0") + _sealed(described)
 
 
@@ -74,8 +80,16 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
     except (ValueError, struct.error):
         return None
     digests.sort(key=lambda digest: digest.index)
-    server_id, code = described["server_id"], described["code"]
-    return AppliedRecord(server_id, code, tuple(digests), term, led_term, is_outvoted)
+    code = sum(described["code"].values())
+    return AppliedRecord(
+        server_id=described["server_id"],
+        code=code,
+        has_triggers=described.get("has_triggers", bool(code)),
+        digests=tuple(digests),
+        term=term,
+        led_term=led_term,
+        is_outvoted=is_outvoted,
+    )
 
 
 def _sealed(body: bytes) -> bytes:

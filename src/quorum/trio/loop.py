@@ -7,7 +7,7 @@ receives its event in another step of the same turn.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from logging import ERROR, INFO, WARNING
 from typing import assert_never
@@ -54,6 +54,7 @@ from quorum.core.raft import Raft
 from quorum.core.snapshots import turn_of
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
+from quorum.machine.command_code import CommandCode
 from quorum.net.link import FindsCluster, Link
 from quorum.pending.futures import MakeError
 from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
@@ -88,9 +89,9 @@ class Loop:
         links: Link,
         config: Config,
         check: int = 0,
-        code: Mapping[str, int] | None = None,
+        code: CommandCode | None = None,
     ) -> None:
-        """`code` has a checksum for each command. If it is given, a `Recorder` is created."""
+        """If `code` is given, a `Recorder` is created."""
         statistics = core.statistics()
         self.id: NodeId = statistics.id
         self.core = core
@@ -136,7 +137,7 @@ class Loop:
         self._nursery: trio.Nursery | None = None
         self._stop: Callable[[], None] | None = None
 
-    def _connect_machine(self, check: int, code: Mapping[str, int] | None) -> None:
+    def _connect_machine(self, check: int, code: CommandCode | None) -> None:
         """Make the parts that apply entries, and that take snapshots and digests."""
         host, storage, offloader = self.host, self.storage, Offloader(fork=self.config.fork)
         self.digests: DigestTaker | None = None

@@ -9,12 +9,12 @@ Otherwise the record gets the digests that the `DigestTaker` takes about a secon
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
 from logging import WARNING
 from typing import Final
 
 from quorum.core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
 from quorum.log import log_event
+from quorum.machine.command_code import CommandCode
 from quorum.storage import KeepsAppliedRecord, Storage
 from quorum.storage.applied_record import AppliedRecord, pack_progress, pack_record, unpack_record
 from quorum.trio.digest_taker import DigestTaker
@@ -47,13 +47,13 @@ class Recorder:
 
     def __init__(
         self,
-        code: Mapping[str, int],
+        code: CommandCode,
         storage: Storage,
         digests: DigestTaker,
         server_id: ServerId,
     ) -> None:
         self.code = code
-        self.has_own_code = any(code.values())
+        self.has_own_code = bool(code.identity)
         """False if all commands are those of the library, which the application cannot edit."""
         self.is_recording = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
@@ -88,7 +88,12 @@ class Recorder:
         if self.needs_digest:
             self._take_digest()
         if self._storage is not None:
-            record = pack_record(self._progress(led_term), self._server_id, self.code)
+            record = pack_record(
+                self._progress(led_term),
+                self._server_id,
+                self.code.identity,
+                has_triggers=self.code.has_triggers,
+            )
             try:
                 await self._storage.save_applied(record)
             except OSError as error:

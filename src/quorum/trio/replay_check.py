@@ -7,7 +7,7 @@ does not trust the replay if
 
 1. the state differs from the recorded digest,
 2. the commands after that digest give other results, or
-3. a command was edited, and the log has commands after that digest. This includes those that this
+3. the code was edited, and the log calls it after that digest. This includes those that this
    server has never applied, because another server may have acknowledged them.
 
 Nor does it trust the replay if its state differed from the majority's when it stopped.
@@ -30,10 +30,9 @@ from quorum.core.events import Recovered, StateDiscarded
 from quorum.core.messages import Digest, Index, Term
 from quorum.errors import MachineFailed
 from quorum.log import log_event
-from quorum.machine.command_code import edited_code
+from quorum.machine.command_code import CommandCode
 from quorum.storage.applied_record import AppliedRecord
 from quorum.trio.loop import Loop
-from quorum.trio.recorder import CHANGES_STATE
 
 PATIENCE_TIMEOUTS: Final = 20
 """Election timeouts without a leader after which a server that needs the state stops."""
@@ -113,10 +112,10 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
         gaps.add((recorded.results - loop.digests.position().results) % 2**64)
     if len(gaps) > 1:
         return _differs(proven, applied, "other results")
-    edited = edited_code(record.code, loop.recorder.code)
-    if edited and _has_unproven_commands(found, proven, applied, record.led_term):
+    code = loop.recorder.code
+    if record.code != code.identity and _has_unproven_commands(code, found, record, proven):
         return (
-            f"the code of {', '.join(edited)} was edited, and nothing shows that the commands "
+            f"the code was edited or has no file, and nothing shows that the commands "
             f"after entry {proven} still have the effect that their callers were told of"
         )
     return ""
@@ -130,9 +129,14 @@ async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
     return await loop.digests.state_now()
 
 
-def _has_unproven_commands(found: Recovered, proven: Index, applied: Index, led_term: Term) -> bool:
+def _has_unproven_commands(
+    code: CommandCode, found: Recovered, record: AppliedRecord, proven: Index
+) -> bool:
+    applied = applied_index_of(record, found)
+    if record.has_triggers:  # the edit may have removed them
+        code = evolve(code, has_triggers=True)
     return any(
-        entry.kind in CHANGES_STATE and (entry.index <= applied or entry.term != led_term)
+        (entry.index <= applied or entry.term != record.led_term) and code.runs_in(entry)
         for entry in found.entries.slice(proven + 1, found.entries.last + 1)
     )
 

@@ -605,7 +605,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         machine_release=machine.release,
         searching=isinstance(links, FindsCluster),
         applied=applied,
-        must_agree=code is not None and any(code.values()),
+        must_agree=code is not None and bool(code.identity),
     )
     loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
     if kept is not None:

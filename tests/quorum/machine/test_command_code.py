@@ -1,69 +1,125 @@
-"""The checksum of a command changes with the code that it reaches, and with nothing else."""
+"""The identity of code changes with its files, and with nothing else."""
 
+import importlib
+import py_compile
+import sys
+from itertools import count
 from typing import Any
 
 import pytest
 
+from quorum import Replicated
 from quorum.batteries import Counter
-from quorum.machine.command_code import checksum_of_code
+from quorum.objects.replicated_object import identity_of_object
 
-SOURCE = """
-LIMIT = 10
-BANNED = {"root", "admin"}
+USERS = """
+import functools, uuid
+from attrs import define
+from quorum import command, migration
 
-def clean(name):
-    return name.strip()
+worker = uuid.uuid4().hex
 
-class User:
-    def label(self):
-        return "user"
-
+@define
 class Users:
-    def add(self, user, name, role="guest"):
-        if name not in BANNED and self.has_room():
-            self.names += [clean(part) + user.label() for part in name.split()]
+    worker: str = ""
 
-    def has_room(self):
-        return len(self.names) < LIMIT
+    @command
+    def add(self, name: str) -> None:
+        from .rules import limits
+        self.worker = name[: limits.LETTERS]
 
-    def count(self):
-        return 1
+    @migration(2)
+    def clean(self) -> None:
+        self.worker = self.worker.strip()
 """
+FILES = {
+    "__init__": "",
+    "users": USERS,
+    "views": "TITLE = 'Shop'",
+    "rules/__init__": "",
+    "rules/limits": "LETTERS = 10",
+}
 
 
-def checksum(source):
-    """Return the checksum of `Users.add` in a module with this text."""
-    module: dict[str, Any] = {"__name__": "shop"}
-    exec(source, module)
-    return checksum_of_code([module["Users"].add], module["Users"])
+@pytest.fixture
+def deploy(tmp_path, monkeypatch):
+    """Yield a function that installs the package in a new folder, with edits, and imports it."""
+    numbers = count()
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+
+    def forget():
+        for name in [name for name in sys.modules if name.startswith("deployed")]:
+            del sys.modules[name]
+
+    def install(*edits, has_sources=True):
+        folder = tmp_path / str(next(numbers))
+        (folder / "deployed/rules").mkdir(parents=True)
+        for name, text in FILES.items():
+            file = folder / f"deployed/{name}.py"
+            file.write_text(text)
+            for edit in edits:
+                file.write_text(file.read_text().replace(*edit))
+            if not has_sources:
+                py_compile.compile(str(file), f"{file}c", dfile=name)
+                file.unlink()
+        forget()
+        monkeypatch.syspath_prepend(folder)
+        return importlib.import_module("deployed.users")
+
+    yield install
+    forget()
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("not in", "in"),
-        ("10", "11"),
-        ('"root"', '"nobody"'),
-        ("strip", "lower"),
-        ('"user"', '"member"'),
-        ('"guest"', '"owner"'),
-        ("<", "<="),
-    ],
-)
-def test_an_edit_of_what_a_command_reaches_changes_its_checksum(old, new):
-    """That includes constants, functions, defaults, and methods of other classes."""
-    assert checksum(SOURCE) != checksum(SOURCE.replace(old, new))
+def identity(module):
+    return identity_of_object(module.Users())
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [("LIMIT = ", "# A comment.\n\nLIMIT = "), ("return 1", "return 2"), ("part", "word")],
-)
-def test_other_edits_do_not(old, new):
-    """Lines may move, queries may change, and variables may be renamed."""
-    assert checksum(SOURCE) == checksum(SOURCE.replace(old, new))
+@pytest.mark.parametrize("has_sources", [True, False])
+@pytest.mark.parametrize("edit", [("10", "11"), ("strip", "lower")])
+def test_an_edit_is_another_identity_and_another_release(deploy, edit, has_sources):
+    """That includes a module that is not imported yet, and a migration without its source."""
+    old = Replicated(deploy(has_sources=has_sources).Users())
+    new = Replicated(deploy(edit, has_sources=has_sources).Users())
+    assert old.command_code.identity != new.command_code.identity
+    assert old.release != new.release
 
 
-def test_the_commands_of_the_library_have_no_checksum():
+def test_values_of_the_process_and_unrelated_files_are_no_edit(deploy):
+    """The global `worker` is new at each import, and so is the folder."""
+    assert identity(deploy()) == identity(deploy(("Shop", "Store")))
+
+
+def test_a_class_keeps_the_identity_of_its_import(deploy, tmp_path):
+    """Its files are replaced while the process runs, and then its module is reloaded."""
+    expected, module = identity(deploy()), deploy()
+    old = module.Users()
+    (tmp_path / "1/deployed/rules/limits.py").write_text("LETTERS = 3")
+    assert expected != identity(importlib.reload(module))
+    assert expected == identity_of_object(old)
+
+
+@pytest.mark.parametrize("place", ["class Users:\n    ", ".hex\n"])
+def test_a_declared_release_replaces_the_files(deploy, place):
+    """The class or its module may declare it."""
+    first, second = ((place, f"{place}__release__ = '{name}'; ") for name in "12")
+    assert identity(deploy(first)) == identity(deploy(first, ("10", "11")))
+    assert identity(deploy(first)) != identity(deploy(second))
+
+
+def test_a_command_that_is_no_python_function_has_an_identity(deploy):
+    """A callable of C stands in for a method that Cython has compiled."""
+    compiled = "@command", "@command\n    @functools.lru_cache(0)"
+    assert identity(deploy(compiled)) not in (0, identity(deploy(compiled, ("10", "11"))))
+
+
+def test_code_without_a_file_counts_as_edited():
+    """Nothing shows that it is the same."""
+    modules: list[dict[str, Any]] = [{}, {}]
+    for module in modules:
+        exec(USERS, module)
+    assert 3 == len({0, *(identity_of_object(module["Users"]()) for module in modules)})
+
+
+def test_the_commands_of_the_library_have_no_identity():
     """So an upgrade of the library does not count as an edit."""
-    assert 0 == checksum_of_code([Counter.add], Counter)
+    assert 0 == identity_of_object(Counter())

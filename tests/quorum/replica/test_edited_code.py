@@ -36,6 +36,7 @@ def release(*, letters=0, suffix="", unused=0):
 
     @define
     class Users:
+        __release__ = f"{letters} {suffix} {unused}"  # all these releases have the same file
         names: list[str] = field(factory=list)
 
         @command
