@@ -40,12 +40,6 @@ BATCH_BYTES_MAX: Final = 128 << 10
 A single call or answer that is larger is sent alone.
 """
 
-MOMENTS_MAX: Final = 1
-"""How many commands of one batch may take a `Moment`.
-
-A `Moment` contains the index of the log entry, and commands rely on that index being unique.
-"""
-
 
 class QueuedCall(Generic[R]):
     """One call of `do` or `read`. Any thread may create it; then only the trio thread uses it.
@@ -238,7 +232,6 @@ class Batches:
         self._open: CallBatch | None = None
         """The batch that takes further calls."""
         self._room = 0.0
-        self._moments = 0
         self._running = 0
         self._was_alone = True
 
@@ -249,27 +242,20 @@ class Batches:
 
     def add(self, call: QueuedCall[Any]) -> None:
         """Add a call to the open batch if it fits, or else to a new one."""
-        command, batch = call.command, self._open
+        batch = self._open
         is_alone = type(call.request) is not bytes
         size = inf if is_alone else len(call.request) + CALL_OVERHEAD_BYTES
-        moments = command is not None and command.uses_moment
-        if (
-            batch is not None
-            and size <= self._room
-            and len(batch.calls) < BATCH_CALLS_MAX
-            and self._moments + moments <= MOMENTS_MAX
-        ):
+        if batch is not None and size <= self._room and len(batch.calls) < BATCH_CALLS_MAX:
             batch.calls.append(call)
             call.batch = batch
             self._room -= size
-            self._moments += moments
             return
         batch, room = (
             self._start(CallBatch(self, call)),
             min(BATCH_BYTES_MAX, self._bytes_max) - size,
         )
         if room > 0:
-            self._open, self._room, self._moments = batch, room, int(moments)
+            self._open, self._room = batch, room
 
     async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""

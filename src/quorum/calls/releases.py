@@ -72,12 +72,22 @@ async def defer_to_oldest_founder(server: Server) -> None:
         raise NotLeader(server.leader)
 
 
-def _awaits_founding(server: Server, machine: Replicated[Any]) -> bool:
+def _awaits_founding(machine: Replicated[Any]) -> bool:
     """Return whether the leader must choose the schemas or the version before the first command."""
-    return machine.is_new and (machine.version > 1 or len(server.statistics().members.voters) > 1)
+    return machine.is_new and len(machine.encode_schema()) <= machine.call_bytes_max
 
 
 def encode_at_once(
+    machine: Replicated[Any], *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]]
+) -> bytes | None:
+    """Encode a call that may share its entry. Return None if it needs `encode_call` and its own.
+
+    Until calls are numbered, each needs a log index for itself.
+    """
+    return _encode_if_known(machine, *call) if machine.number else None
+
+
+def _encode_if_known(
     machine: Replicated[Any], *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]]
 ) -> bytes | None:
     """Encode a call without waiting. Return None if this server may not know the active release."""
@@ -101,12 +111,12 @@ async def encode_call(
     A server that lags, or has just restarted, may not know the active release. The first command of
     a new cluster waits until the leader has recorded the cluster's first release.
     """
-    if encoded := encode_at_once(machine, *call):
+    if encoded := _encode_if_known(machine, *call):
         return encoded
     await read_barrier()
     deadline = trio.current_time() + WAIT_SECONDS
     while trio.current_time() < deadline:
-        if not _awaits_founding(server, machine):
+        if not _awaits_founding(machine):
             if machine.is_active:
                 break  # there is no newer release to wait for
             with suppress(NotUpgraded):
@@ -140,9 +150,9 @@ async def activate_release(
         has_failed = await _try_to_activate(server, machine, migrate=True)
     task_status.started()
     while True:
-        is_awaited = _awaits_founding(server, machine) and not has_failed
+        is_awaited = _awaits_founding(machine) and not has_failed
         await trio.sleep(POLL_SECONDS if is_awaited else RELEASE_SECONDS)
-        if server.is_leader and not machine.is_active:
+        if server.is_leader and not (machine.is_active and machine.number):
             has_failed |= await _try_to_activate(server, machine, migrate=not has_failed)
 
 
@@ -167,9 +177,11 @@ async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -
         await defer_to_oldest_founder(server)
     is_agreed = may_activate_release(server, founding=founding)
     if is_agreed and migrate and machine.active < machine.version:
+        if not machine.number:  # first, so that the migrations get a `Moment`
+            await server.propose(machine.encode_numbering())
         await server._upgrade(machine.version, founding=founding)  # noqa: SLF001 - of this package
     # A cluster without any schema records ours even without agreement. Otherwise the first command
     # might come from a newer release, and record a schema that older servers do not understand.
-    is_due = is_agreed and machine.active == machine.version and not machine.is_active
-    if is_due or machine.schema is None:
-        await server.propose(machine.encode_schema())
+    is_due = is_agreed and machine.active == machine.version
+    if (is_due and not (machine.is_active and machine.number)) or machine.schema is None:
+        await server.propose(machine.encode_schema(numbering=is_agreed))

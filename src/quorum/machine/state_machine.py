@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from logging import WARNING
 from pathlib import Path
@@ -239,13 +239,21 @@ def check_usable(machine: object) -> None:
         )
 
 
-def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:
+VERSION_ENTRY: ContextVar[tuple[Index, int]] = ContextVar("version_entry", default=(0, 0))
+"""During `StateMachine.migrate`: the index and the cluster time of the entry that causes it."""
+
+
+def switch_version(
+    machine: StateMachine, present: int, version: int, index: Index, stamp: int = 0
+) -> None:
     """Apply the version entry at `index`; raise `MachineTooOld` if the version is unsupported."""
     check_version(machine, version, index)
     for each in range(present + 1, version + 1):
         # As for commands, an empty context hides context variables, such as that of `decimal`.
         Context().run(machine.upgrade, each)
-        Context().run(machine.migrate, each)
+        context = Context()
+        context.run(VERSION_ENTRY.set, (index, stamp))
+        context.run(machine.migrate, each)
 
 
 def resume_version(machine: StateMachine, version: int, index: Index) -> None:

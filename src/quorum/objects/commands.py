@@ -70,8 +70,6 @@ class CommandMethod:
         self.method, self.name = method, name
         self.version = version
         """The highest version that the decorator names."""
-        self.may_call_with_moment = False
-        """True if it may call another command that takes a `Moment`."""
         self._held: Mapping[Any, Any] = {}
 
     def of(self, held: Mapping[Any, Any]) -> CommandMethod:
@@ -99,11 +97,6 @@ class CommandMethod:
     def moment(self) -> str | None:
         """The name of the `Moment` parameter, if there is one."""
         return next((name for name, kind in self._hints.items() if kind is Moment), None)
-
-    @property
-    def uses_moment(self) -> bool:
-        """True if a call may use its log index. Two such calls must not share an entry."""
-        return self.may_call_with_moment or self.moment is not None
 
     @cached_property
     def _moment_position(self) -> int:

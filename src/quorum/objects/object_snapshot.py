@@ -35,6 +35,12 @@ from quorum.objects.translation import Untranslatable
 _CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
 """The deepest CBOR in a snapshot: a column of the deepest value, inside further columns."""
 
+_NUMBER: Final = b"\x1b"
+"""Begins a CBOR integer before the map: the number of the last call, once calls are numbered.
+
+It is not in the map, where 0.4 would overlook it and then give out lower fencing tokens.
+"""
+
 _STATE_KEY: Final = "state"
 
 _SCHEMA_KEY: Final = "schema"
@@ -89,11 +95,11 @@ class ObjectSnapshots:
             plain = self._form.plain(state)
         return dumps(plain if schema is None else schema.project(STATE, plain))
 
-    def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None]:
-        """Return the object in a snapshot and the active schema, or raise `MachineTooOld`."""
-        data = b"".join(chunks)
+    def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None, int]:
+        """Return a snapshot's object, active schema and last number, or raise `MachineTooOld`."""
+        number, data = _split_number(b"".join(chunks))
         try:
-            return self._decode(data)
+            return *self._decode(data), number
         except Untranslatable as error:
             why = needed_by_data(error, f"the stored {self._name}")
             raise stopped_by_data(why) from None
@@ -178,9 +184,18 @@ class ObjectSnapshots:
         return "it"
 
 
+def with_number(number: int, snapshot: bytes) -> bytes:
+    """Add `Replicated.number` to a snapshot."""
+    return _NUMBER + number.to_bytes(8) + snapshot if number else snapshot
+
+
+def _split_number(data: bytes) -> tuple[int, bytes]:
+    return (int.from_bytes(data[1:9]), data[9:]) if data.startswith(_NUMBER) else (0, data)
+
+
 def plain_fields(snapshot: bytes) -> Any:
     """Return the fields in a snapshot as the types of CBOR, without knowing their class."""
-    return plain_of(cbor2.loads(snapshot)[_STATE_KEY])
+    return plain_of(cbor2.loads(_split_number(snapshot)[1])[_STATE_KEY])
 
 
 def _compare(state: object, copy: object, shared: list[list[Place]]) -> None:

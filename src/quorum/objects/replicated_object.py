@@ -20,6 +20,10 @@ commands of its own is a part of the machine: in the log they are called `field.
 **Releases.** Everything is written in the schema that the cluster has recorded (see
 `quorum.objects.active_schema`). A new version calls the methods marked with `@migration`.
 
+**Numbers.** Calls share log entries, so `Moment.index` counts the calls. It counts all of them, or
+else adding a `Moment` to one command would change the numbers of the others. quorumkit 0.4 uses the
+log index instead. So numbering begins with an entry, once no server runs 0.4.
+
 **A log entry with an unknown command or value** stops the server, because skipping it would make
 this replica diverge.
 """
@@ -40,7 +44,7 @@ from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.command_code import CommandCode, declared_release, identity_of, is_own
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
+from quorum.machine.state_machine import VERSION_ENTRY, Failed, Results, StateMachine, WithoutResult
 from quorum.objects.active_schema import (
     PARSED_MAX,
     RUN_FORMER_RELEASE,
@@ -64,11 +68,11 @@ from quorum.objects.commands import (
 )
 from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
-from quorum.objects.inner_calls import may_call_with_moment
 from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
-from quorum.objects.object_snapshot import ObjectSnapshots, field_types
-from quorum.objects.running import IN_QUERY, NOW, Moment, Running, context_of
+from quorum.objects.object_snapshot import ObjectSnapshots, field_types, with_number
+from quorum.objects.records import field_hints
+from quorum.objects.running import IN_QUERY, Moment, Running, context_of
 from quorum.objects.translation import Untranslatable
 from quorum.objects.tuples import dumps_with_tuples
 
@@ -77,6 +81,9 @@ R = TypeVar("R")
 
 INLINE_VALUES_MAX = 4000
 """A state of more values is serialized outside the event loop, so that heartbeats continue."""
+
+NUMBERING = "the numbered calls of quorumkit 0.5 or later"
+"""The name in the entry that begins the numbering. A server of 0.4 stops there, and shows it."""
 
 _ENVELOPE_DEPTH = 8
 """Levels that the encoding of a call may add to those of its arguments."""
@@ -118,6 +125,8 @@ class Replicated(StateMachine, Generic[S]):
         """The cluster's version at the last applied entry."""
         self.schema: ActiveSchema | None = None
         """The schema that the cluster has recorded; None until a version's first command."""
+        self.number = 0
+        """The `Moment.index` of the last call; 0 until the entry with `NUMBERING`."""
         self._former: ActiveSchema | None = None
         self.in_thread = getattr(type(state), "in_thread", False) is True
         self.call_bytes_max = call_bytes_max
@@ -141,7 +150,7 @@ class Replicated(StateMachine, Generic[S]):
         self.command_code = CommandCode(identity_of_object(state), self._calls_own_code)
         # A rehearsal proves something only about the migrations that ran in it.
         migrations = self.command_code.identity if self.migrations else None
-        self.release = release_of(self.schemas, migrations)
+        self.release = release_of(self.schemas, [NUMBERING, migrations])
         self.version = max(
             [found.command.version for found in self._commands.values()]
             + [version for version, _, _ in self.migrations]
@@ -176,9 +185,13 @@ class Replicated(StateMachine, Generic[S]):
         call = cbor2.dumps([name, plain, self._encoded_schemas])
         return call if len(call) <= self.call_bytes_max else None
 
-    def encode_schema(self) -> bytes:
-        """Encode an entry that records this release's schema, and calls no command."""
-        return cbor2.dumps(["", {}, self._encoded_schemas])
+    def encode_schema(self, *, numbering: bool = False) -> bytes:
+        """Encode an entry that records this release's schema, and may begin the numbering too."""
+        return cbor2.dumps([NUMBERING if numbering else "", {}, self._encoded_schemas])
+
+    def encode_numbering(self) -> bytes:
+        """Encode an entry that only begins the numbering of calls."""
+        return cbor2.dumps([NUMBERING, {}])
 
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
@@ -238,7 +251,15 @@ class Replicated(StateMachine, Generic[S]):
     @property
     def uses_moments(self) -> bool:
         """True if a command takes a `Moment`, so that the state may depend on the time."""
-        return any(found.command.uses_moment for found in self._commands.values())
+        kinds = [self.state_type, *(type(part_of(self._initial, path)) for path in self.paths)]
+        for kind in kinds:  # the list grows meanwhile, so it finds a `dict[str, Lock]` too
+            origin, inner = get_origin(kind) or kind, list(get_args(kind))
+            if isinstance(origin, type) and field_names(origin) is not None:
+                if any(each.moment for each in _marked_methods(origin).values()):
+                    return True
+                inner += field_hints(origin).values()
+            kinds += [each for each in inner if each not in kinds]
+        return False
 
     @property
     def is_active(self) -> bool:
@@ -262,7 +283,9 @@ class Replicated(StateMachine, Generic[S]):
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
         self._is_unchanged = False
-        self._migrate(self.state, version)
+        # Before the numbering, the entry may be one that 0.4 has applied without a `Moment`.
+        index, stamp = VERSION_ENTRY.get() if self.number else (0, 0)
+        self._migrate(self.state, self._next_moment(index, stamp), version)
 
     def rehearsal(self, version: int) -> Callable[[], None] | None:
         """See `StateMachine.rehearsal`."""
@@ -274,13 +297,13 @@ class Replicated(StateMachine, Generic[S]):
         """Migrate a copy of the object, and verify that a snapshot can hold the result."""
         state = deepcopy(self.state)
         for each in range(self.active + 1, version + 1):
-            self._migrate(state, each)
+            self._migrate(state, Moment(self.number + each - self.active, 0.0, each), each)
         self._snapshots.take(state, None)
 
-    def _migrate(self, state: S, version: int) -> None:
+    def _migrate(self, state: S, moment: Moment, version: int) -> None:
         for due, path, method in self.migrations:
             if due == version:
-                context_of(Running(Moment(version=version))).run(method, part_of(state, path))
+                context_of(Running(moment)).run(method, part_of(state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Call `_after_recovery(at)` of the object and of all objects in it.
@@ -290,7 +313,7 @@ class Replicated(StateMachine, Generic[S]):
         after a bootstrap.
         """
         self._is_unchanged = False
-        moment = Moment(index, stamp / 1000, self.active)
+        moment = self._next_moment(index, stamp)
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
                 context_of(Running(moment)).run(method, moment)
@@ -308,7 +331,8 @@ class Replicated(StateMachine, Generic[S]):
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
         # A state that does not fit the recorded schema is refused only while an upgrade to a higher
         # version is pending. Without one, no snapshot might ever succeed again.
-        return self._snapshots.take(self.state, self.schema, strict=self.version > self.active)
+        data = self._snapshots.take(self.state, self.schema, strict=self.version > self.active)
+        return with_number(self.number, data)
 
     def state_digest(self) -> bytes:
         """Encode the fields of the active schema, which all releases write alike."""
@@ -341,13 +365,18 @@ class Replicated(StateMachine, Generic[S]):
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
             names = {cbor2.loads(call)[0] for call in split_calls(payload) or [payload] if call}
-            paths = [self._commands[name].path for name in names - {""}]
+            paths = [self._commands[name].path for name in names - {"", NUMBERING}]
         except (cbor2.CBORDecodeError, LookupError, TypeError):
             return True
         return any(is_own(type(part_of(self._initial, path))) for path in paths)
 
-    def _install(self, state: S, schema: ActiveSchema | None) -> None:
-        self.state, self.schema, self._former = state, schema, None
+    def _next_moment(self, index: Index, stamp: int) -> Moment:
+        if self.number:
+            index = self.number = max(index, self.number + 1)
+        return Moment(index, stamp / 1000, self.active)
+
+    def _install(self, state: S, schema: ActiveSchema | None, number: int) -> None:
+        self.state, self.schema, self._former, self.number = state, schema, None, number
         self._is_unchanged = False
 
     def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
@@ -419,7 +448,8 @@ class Replicated(StateMachine, Generic[S]):
             name, plain, *carried = cbor2.loads(
                 payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH
             )
-            schema = self._record_schema(*carried, replace=name == "") if carried else self.schema
+            replace = name in ("", NUMBERING)
+            schema = self._record_schema(*carried, replace=replace) if carried else self.schema
         except MachineTooOld:
             raise
         except Exception as error:  # noqa: BLE001 - not made by `encode`, as every replica sees
@@ -427,11 +457,14 @@ class Replicated(StateMachine, Generic[S]):
             name = plain = schema = None
         if not (isinstance(name, str) and isinstance(plain, dict)):
             return Failed("this is not an encoded method call: use `Replica.do`")
+        if name == NUMBERING:
+            self.number = max(self.number, index)
+            return b""
         if carried and not name:  # an entry of `encode_schema` calls no command
             return b""
         self._is_unchanged = False
         (path, command, attribute), arguments = self._read_call(name, plain, schema, index)
-        moment = Moment(index, stamp / 1000, self.active) if command.uses_moment else NOW
+        moment = self._next_moment(index, stamp)
         if command.moment is not None:
             arguments[command.moment] = moment
         encode_result = partial(self._encode_result, name, command)
@@ -493,10 +526,7 @@ def _commands(state: object, path: Path, annotation: Any) -> dict[str, _Found]:
         if name in found:
             raise ConfigError(f"{found[name].command} and {command} are both called {name!r}")
         own = held if attribute in vars(kind) else {}  # a base class has its own type variables
-        reaches_moment = may_call_with_moment(command.method, annotation if held else kind)
-        bound = command.of(own) if own or reaches_moment else command
-        bound.may_call_with_moment = reaches_moment
-        found[name] = _Found(path, bound, attribute)
+        found[name] = _Found(path, command.of(own) if own else command, attribute)
     for name, hint in field_types(state).items():
         part = getattr(state, name)
         if _has_fields(part):

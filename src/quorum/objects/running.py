@@ -19,7 +19,7 @@ from quorum.core.messages import Index
 
 @attrs.frozen
 class Moment:
-    """The log position and time of a command.
+    """The number and the time of a command.
 
     It is the same on every replica. A parameter of this type is filled in when the command is
     applied, and also when another command calls it:
@@ -30,8 +30,8 @@ class Moment:
     """
 
     index: Index = 0
-    """The log index of the command, which is unique and increasing: two calls that can reach a
-    `Moment` never share an entry."""
+    """The number of the call, which is unique and increasing. It is at least the log index, and
+    higher if calls have shared log entries. Commands that a command calls get its number."""
     time: float = 0.0
     """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
     there is no leader."""

@@ -16,7 +16,7 @@ import cbor2
 import trio
 from attrs import evolve
 
-from quorum.calls.batches import BATCH_CALLS_MAX, MOMENTS_MAX
+from quorum.calls.batches import BATCH_CALLS_MAX
 from quorum.calls.releases import encode_at_once, encode_call
 from quorum.codec import pack_mark
 from quorum.core.messages import Index
@@ -276,17 +276,16 @@ class Service:
             server, only = self._server, self._command(calls[0])
             return await encode_call(server, machine, server.read_barrier, *only)
         room = machine.call_bytes_max - len(calls) * CALL_OVERHEAD_BYTES
-        encoded, moments = [GAP] * len(calls), 0
+        encoded = [GAP] * len(calls)
         for position, call in enumerate(calls):
             try:
                 path, command, args, kwargs = self._command(call)
                 own = encode_at_once(machine, path, command, args, kwargs)
             except (TypeError, ValueError):
                 continue
-            takes_moment = command.uses_moment
-            if own and len(own) <= room and moments + takes_moment <= MOMENTS_MAX:
+            if own and len(own) <= room:
                 encoded[position] = own
-                room, moments = room - len(own), moments + takes_moment
+                room -= len(own)
         return join_calls(encoded)
 
     def _command(self, call: bytes) -> tuple[Path, CommandMethod, tuple[()], dict[str, Any]]:

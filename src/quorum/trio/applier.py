@@ -325,19 +325,19 @@ class Applier:
                 if start < index:
                     results += self._apply_commands(entries.slice(start, index))
                 if kind == Kind.VERSION:
-                    self._switch_version(
-                        read_version(entries.payloads[index - entries.first]), index
-                    )
+                    at = index - entries.first
+                    version = read_version(entries.payloads[at])
+                    self._switch_version(version, index, entries.stamps[at])
                 results.append(None)
                 start = index + 1
         if start <= entries.last:
             results += self._apply_commands(entries.slice(start, entries.last + 1))
         return results
 
-    def _switch_version(self, version: int, index: Index) -> None:
+    def _switch_version(self, version: int, index: Index, stamp: int) -> None:
         began = self._clock.current_time()
         try:
-            switch_version(self._machine, self.version, version, index)
+            switch_version(self._machine, self.version, version, index, stamp)
             self._seconds += self._clock.current_time() - began
             self._host.sync(index)
             self.version = version

@@ -156,23 +156,21 @@ class ClientRequest:
 def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
     """Group calls that were made together into those that can share a request."""
     groups: list[list[RemoteCall[Any]]] = []
-    open_batches: dict[tuple[str, bool, bool], tuple[list[RemoteCall[Any]], int, int]] = {}
+    open_batches: dict[tuple[str, bool, bool], tuple[list[RemoteCall[Any]], int]] = {}
     for call in calls:
-        command, kind = call.command, (call.operation, call.is_patient, call.is_stale)
+        kind = call.operation, call.is_patient, call.is_stale
         if call.operation not in (WRITE, READ):
             groups.append([call])
             continue
         size = len(call.data) + CALL_OVERHEAD_BYTES
-        moments = int(command is not None and command.uses_moment)
-        batch, batch_size, batch_moments = open_batches.get(kind, ([], 0, 0))
+        batch, batch_size = open_batches.get(kind, ([], 0))
         if (
             0 < len(batch) < batches.BATCH_CALLS_MAX
             and batch_size + size <= batches.BATCH_BYTES_MAX
-            and batch_moments + moments <= batches.MOMENTS_MAX
         ):
             batch.append(call)
-            open_batches[kind] = batch, batch_size + size, batch_moments + moments
+            open_batches[kind] = batch, batch_size + size
         else:
             groups.append([call])
-            open_batches[kind] = groups[-1], size, moments
+            open_batches[kind] = groups[-1], size
     return groups
