@@ -9,7 +9,18 @@ from contextlib import suppress
 from importlib.metadata import version
 from typing import Final
 
-from quorum.cli import backup, bench, inspect, jobs, members, recover, replace, serve, status
+from quorum.cli import (
+    accept,
+    backup,
+    bench,
+    inspect,
+    jobs,
+    members,
+    recover,
+    replace,
+    serve,
+    status,
+)
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
@@ -20,6 +31,7 @@ COMMANDS: Final = {
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "inspect": (inspect, "describe a data directory"),
     "replace": (replace, "set a damaged data directory aside"),
+    "accept": (accept, "declare a server's state right, when an error asks for that"),
     "recover": (recover, "make a new cluster from one survivor, after the loss of a majority"),
 }
 """Each module has the functions `add_arguments` and `run`. Its docstring is the command's help."""

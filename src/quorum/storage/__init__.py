@@ -92,6 +92,10 @@ class KeepsAppliedRecord(Protocol):
         """Overwrite the beginning of the saved record, without a sync. Raise `OSError`."""
         ...
 
+    async def sync_applied(self) -> None:
+        """Make durable what `note_applied` has written. Raise `OSError`."""
+        ...
+
 
 class Storage(Protocol):
     """The storage of one server. `trim` and the methods for snapshots may overlap with `persist`.

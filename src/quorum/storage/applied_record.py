@@ -3,8 +3,8 @@
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
     code       length u32 · CRC-32 u32 · JSON with the server ID and the identity of the code
 
-The progress is overwritten before each answer, but never synced. So it survives a crash of the
-process, but may be outdated after a power cut. The code is written and synced once for each start.
+The progress is overwritten before each answer, and synced a little later. So it survives a crash of
+the process, but a power cut may lose its end. The code is written and synced once for each start.
 If the record is missing or damaged, the server simply cannot check its replay.
 """
 

@@ -301,8 +301,9 @@ class JournalFiles:
     def save_applied(self, record: bytes) -> None:
         """Write the record durably, and keep its file open. Overwriting it needs no free space."""
         disk, layout = self._disk, self._layout
-        is_new = APPLIED_FILE not in disk.names(layout.directory)
-        self._applied = (disk.create if is_new else disk.reopen)(layout.directory / APPLIED_FILE)
+        if self._applied is None:
+            open_file = disk.reopen if APPLIED_FILE in disk.names(layout.directory) else disk.create
+            self._applied = open_file(layout.directory / APPLIED_FILE)
         self._applied.write_at(record, 0)
         if layout.sync:
             self._applied.sync()
@@ -312,6 +313,11 @@ class JournalFiles:
         """Overwrite the beginning of the record, without a sync."""
         if self._applied is not None:
             self._applied.write_at(beginning, 0)
+
+    def sync_applied(self) -> None:
+        """Make the record durable."""
+        if self._applied is not None and self._layout.sync:
+            self._applied.sync()
 
     # Opening a directory.
 

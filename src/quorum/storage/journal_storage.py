@@ -284,6 +284,10 @@ class JournalStorage:
         """See `KeepsAppliedRecord.note_applied`. It only copies to the system's page cache."""
         self._files.note_applied(beginning)
 
+    async def sync_applied(self) -> None:
+        """See `KeepsAppliedRecord.sync_applied`."""
+        await self._call_aside(self._files.sync_applied)
+
     async def close(self) -> None:
         """See `Storage.close`."""
         self._closed = self._closed or "the journal is closed"

@@ -129,6 +129,9 @@ class MemoryStorage:
         """See `KeepsAppliedRecord.note_applied`."""
         self._applied[: len(beginning)] = beginning
 
+    async def sync_applied(self) -> None:
+        """See `KeepsAppliedRecord.sync_applied`."""
+
     async def close(self) -> None:
         """See `Storage.close`; `load` opens it again."""
 

@@ -174,6 +174,8 @@ class Loop:
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
             nursery.start_soon(self.supervise, part)
         nursery.start_soon(self.supervise, self._search)
+        if self.recorder is not None:
+            nursery.start_soon(self.supervise, self.recorder.keep_synced)
 
     def shield(self, *, is_on: bool) -> None:
         """Protect all tasks of the loop from cancellation, or end that protection.

@@ -12,6 +12,8 @@ from collections import deque
 from logging import WARNING
 from typing import Final
 
+import trio
+
 from quorum.core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
 from quorum.log import log_event
 from quorum.machine.command_code import CommandCode
@@ -29,6 +31,12 @@ It counts cluster time instead of real time, which keeps simulations determinist
 
 DIGEST_COST_BYTES: Final = 4096
 """What each digest costs in addition to its bytes."""
+
+SYNC_SECONDS: Final = 0.5
+"""The least time between two syncs of the record."""
+
+EXAMINED_ENTRIES_MAX: Final = 16
+"""If more entries arrive between two syncs, the record is synced without looking at them."""
 
 CHANGES_STATE: Final = frozenset({Kind.COMMAND, Kind.VERSION})
 """The kinds of entries that run the application's code."""
@@ -67,6 +75,9 @@ class Recorder:
         """The last entry that may have changed the state."""
         self._term: Term = 0
         self._budget, self._refilled = BUDGET_BYTES_MAX, 0
+        self._last_call = 0
+        """The last entry that may have run the application's code."""
+        self._examined = 0
         self._has_warned = False
 
     @property
@@ -104,6 +115,10 @@ class Recorder:
         self._term = entries.terms[-1]
         if not CHANGES_STATE.isdisjoint(entries.kinds):
             self._changed = entries.last
+            self._examined += len(entries)
+            is_busy = self._examined > EXAMINED_ENTRIES_MAX
+            if self.has_own_code and (is_busy or any(map(self.code.runs_in, entries))):
+                self._last_call = entries.last
         if not self.is_recording:
             return
         if self.needs_digest:
@@ -113,6 +128,22 @@ class Recorder:
             if self._budget > 0:
                 self._take_digest()
         self.write()
+
+    async def keep_synced(self) -> None:
+        """Sync the digests that follow the application's calls, so that they survive a power cut.
+
+        The renewals of a lock cause no sync, because a replay needs no proof for them.
+        """
+        synced = 0
+        while self.has_own_code and self._storage is not None:
+            await trio.sleep(SYNC_SECONDS)
+            self._examined = 0
+            if self._state is not None and synced < min(self._last_call, self._state.index):
+                synced = self._state.index
+                try:
+                    await self._storage.sync_applied()
+                except OSError as error:
+                    self._warn(error)
 
     def digested(self, digest: Digest) -> None:
         """Record a digest that the `DigestTaker` has taken."""

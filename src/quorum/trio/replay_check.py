@@ -15,7 +15,8 @@ Nor does it trust the replay if its state differed from the majority's when it s
 Such a server takes the state from the leader (`quorum.core.extensions.repair`), and cannot lead
 until then. A majority has each acknowledged command in its log. So if all servers were killed and
 edited together, either one whose replay is right becomes the leader, or there is no leader. In
-that case they stop, and leave their files as they are.
+that case they stop, and leave their files as they are, until the old code runs or an operator
+accepts the replay (`quorum.storage.acceptance`).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from quorum.core.messages import Digest, Index, Term
 from quorum.errors import MachineFailed
 from quorum.log import log_event
 from quorum.machine.command_code import CommandCode
+from quorum.storage.acceptance import directory_of, load_accepted
 from quorum.storage.applied_record import AppliedRecord
 from quorum.trio.loop import Loop
 
@@ -67,7 +69,12 @@ async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> 
     assert loop.recorder is not None
     await loop.applier.restore(found.mark)
     problem = "" if record is None else await _replay_and_compare(loop, found, record)
+    if problem and record == await load_accepted(loop.storage):
+        text = "%(server)s starts because an operator has accepted its replay, although %(problem)s"
+        log_event(WARNING, "replay_accepted", text, server=loop.id, problem=problem)
+        problem = ""
     if not problem:
+        await _replay_through(loop, found, applied_index_of(record, found))
         await loop.recorder.begin(record.led_term if record else 0)
         return ""
     if loop.core.statistics().members.voters == (loop.id,):
@@ -100,9 +107,7 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
     for recorded in record.digests:
         if not start <= recorded.index <= applied:
             continue
-        await loop.applier.replay_run(
-            found.entries.slice(loop.applier.index + 1, recorded.index + 1)
-        )
+        await _replay_through(loop, found, recorded.index)
         if recorded.index > start and (state := await _comparable_state(loop, recorded)):
             if state != recorded.state:
                 return _differs(proven, recorded.index, "another state")
@@ -119,6 +124,10 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
             f"after entry {proven} still have the effect that their callers were told of"
         )
     return ""
+
+
+async def _replay_through(loop: Loop, found: Recovered, index: Index) -> None:
+    await loop.applier.replay_run(found.entries.slice(loop.applier.index + 1, index + 1))
 
 
 async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
@@ -154,6 +163,7 @@ def _refusal(loop: Loop, problem: str) -> MachineFailed:
     return MachineFailed(
         f"{loop.id} cannot restore its state from its log: {problem}. No other server has sent the "
         f"state, so it stops with its data intact. The old code must run once: start it, stop it "
-        f"cleanly, and then start the new code. If the code is the same, a command is not "
-        f'deterministic: see "The old code must run once" in the runbook'
+        f"cleanly, and then start the new code. Or accept what this code makes of the log, with "
+        f"`quorum accept {directory_of(loop.storage) or 'DIRECTORY'}`. If the code is the same, a "
+        f'command is not deterministic: see "The old code must run once" in the runbook'
     )

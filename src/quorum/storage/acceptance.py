@@ -1,0 +1,39 @@
+"""The file with which `quorum accept` tells a server to trust its state.
+
+It is a copy of the `AppliedRecord`. So it says which case the operator has seen, and has no effect
+once the server has gone on.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from quorum.storage import Storage
+from quorum.storage.applied_record import AppliedRecord, unpack_record
+from quorum.storage.journal_files import APPLIED_FILE
+
+ACCEPTED_FILE: Final = "accepted"
+
+
+def accept(directory: Path) -> None:
+    """Accept the present state of the server with this directory. Raise `OSError`."""
+    (directory / ACCEPTED_FILE).write_bytes((directory / APPLIED_FILE).read_bytes())
+
+
+async def load_accepted(storage: Storage) -> AppliedRecord | None:
+    """Return the record that an operator has accepted last, if any."""
+    if (directory := directory_of(storage)) is None:
+        return None
+    try:
+        return unpack_record(await trio.Path(directory, ACCEPTED_FILE).read_bytes())
+    except FileNotFoundError:
+        return None
+
+
+def directory_of(storage: Storage) -> Path | None:
+    """Return the data directory; None for a storage in memory, or on a simulated disk."""
+    folder: Path | None = getattr(storage, "state_directory", None)
+    return folder and folder.parent
