@@ -97,6 +97,7 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
     statistics = awaited(as_async(quorum.Server.statistics), writes=False)
     counters = awaited(as_async(quorum.Server.counters), writes=False)
     wait_applied = awaited(quorum.Server.wait_applied, writes=False)
+    is_ready = awaited(quorum.Server.is_ready, writes=False)
     wait_leader = awaited(quorum.Server.wait_leader, writes=False)
     wait_role_change = awaited(quorum.Server.wait_role_change, writes=False)
 
@@ -155,6 +156,10 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
     ) -> AsyncioWatch[T]:
         """See `quorum.Replica.watch`."""
         return AsyncioWatch(self.callers, self.inner.watch(question, *args, **kwargs))
+
+    async def is_ready(self) -> bool:
+        """See `quorum.Server.is_ready`."""
+        return await self.server.is_ready()
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """See `quorum.Replica.part`."""
@@ -226,6 +231,7 @@ class Client(ClientFacade[AsyncioCallers]):
 
     backup = awaited(quorum.Client.backup, writes=False)
     upgrade = awaited(quorum.Client.upgrade)
+    is_ready = awaited(quorum.Client.is_ready, writes=False)
     status = awaited(quorum.Client.status, writes=False)
     add_member = awaited(quorum.Client.add_member)
     remove_member = awaited(quorum.Client.remove_member)

@@ -105,6 +105,7 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
     statistics = blocking(as_async(quorum.Server.statistics), writes=False)
     counters = blocking(as_async(quorum.Server.counters), writes=False)
     wait_applied = blocking(quorum.Server.wait_applied, writes=False)
+    is_ready = blocking(quorum.Server.is_ready, writes=False)
     wait_leader = blocking(quorum.Server.wait_leader, writes=False)
     wait_role_change = blocking(quorum.Server.wait_role_change, writes=False)
 
@@ -157,6 +158,10 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
     ) -> ThreadWatch[T]:
         """See `quorum.Replica.watch`."""
         return ThreadWatch(self.callers, self.inner.watch(question, *args, **kwargs))
+
+    def is_ready(self) -> bool:
+        """See `quorum.Server.is_ready`."""
+        return self.server.is_ready()
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """See `quorum.Replica.part`."""
@@ -220,6 +225,7 @@ class Client(ClientFacade[ThreadCallers]):
 
     backup = blocking(quorum.Client.backup, writes=False)
     upgrade = blocking(quorum.Client.upgrade)
+    is_ready = blocking(quorum.Client.is_ready, writes=False)
     status = blocking(quorum.Client.status, writes=False)
     add_member = blocking(quorum.Client.add_member)
     remove_member = blocking(quorum.Client.remove_member)

@@ -26,7 +26,8 @@ from quorum.core.messages import Members, NodeId
 from quorum.errors import QuorumError, Unavailable
 from quorum.net.tls import Tls
 from quorum.remote.core.cluster import KnownCluster
-from quorum.remote.core.connection import ClientConnection, Greeting
+from quorum.remote.core.connection import Greeting
+from quorum.remote.greeting import ask_greeting
 from quorumkit.addresses import Address, address_list, format_address
 
 TIMEOUT: Final = 3.0
@@ -103,15 +104,7 @@ async def _ask_all(
     answers: Answers = dict.fromkeys(addresses, f"nothing came within {seconds:g} s")
 
     async def ask(address: Address) -> None:
-        connection = ClientConnection(address, cluster, tls)
-        try:
-            async with await trio.open_tcp_stream(*address) as stream:
-                while connection.greeting is None:
-                    await stream.send_all(connection.take_output())
-                    connection.receive(bytes(await stream.receive_some()))
-                answers[address] = connection.greeting
-        except (OSError, QuorumError, trio.BrokenResourceError) as error:
-            answers[address] = str(error)
+        answers[address] = await ask_greeting(address, cluster, tls)
 
     with trio.move_on_after(seconds):
         async with trio.open_nursery() as nursery:

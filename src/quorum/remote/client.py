@@ -7,13 +7,14 @@ async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from logging import WARNING
 from pathlib import Path as FilePath
 from random import Random
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
+import trio
 from attrs import define, field, frozen
 
 from quorum.calls.undo import Claim, Claims
@@ -36,6 +37,7 @@ from quorum.remote.core.cluster import KnownCluster, Servers, View
 from quorum.remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum.remote.drivers.base import ClientDriver
 from quorum.remote.drivers.on_trio import TrioDriver, open_driver
+from quorum.remote.greeting import ask_greeting
 from quorum.remote.methods import describe, describe_query
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
@@ -49,6 +51,9 @@ R = TypeVar("R")
 
 TIMEOUT: Final = 15.0
 """The default timeout of a call in seconds."""
+
+READY_SECONDS: Final = 2.0
+"""A server that does not answer `is_ready` within this time counts as not ready."""
 
 
 @frozen
@@ -75,6 +80,8 @@ class OpenClient:
     claims: Claims = field(init=False)
     direct_driver: ClientDriver | None = None
     """The driver with which a facade makes its calls outside the trio thread."""
+    own_server: str | None = None
+    """The server that `serve_and_connect` runs on this machine."""
 
     def new_core(self) -> ClientCore:
         """Return the core for a driver."""
@@ -86,15 +93,18 @@ class OpenClient:
         """Return a call that sends these plain values, and returns the server's raw answer."""
         return RemoteCall(operation, arguments, lambda answer: answer, self.view)
 
-    def connect_again(self) -> AbstractAsyncContextManager[Client]:
+    @asynccontextmanager
+    async def connect_again(self) -> AsyncIterator[Client]:
         """Return another client with the same settings, for a forked process."""
-        return connect(
+        async with connect(
             self.servers,
             self.state_type,
             tls=self.tls,
             timeout=self.timeout,
             open_stream=self.open_stream,
-        )
+        ) as client:
+            client._shared.own_server = self.own_server  # noqa: SLF001 - of this module
+            yield client
 
 
 class Client:
@@ -193,6 +203,21 @@ class Client:
         status = Status(leader, term, Members.from_bytes(members))
         self._shared.cluster.learn(status.members)
         return status
+
+    async def is_ready(self) -> bool:
+        """Return whether this machine's server is ready; answer a readiness probe with this.
+
+        That is the server of `serve_and_connect`, whichever worker runs it; see `Server.is_ready`.
+        A client of `connect` has none, and is ready if any server is.
+        """
+        shared = self._shared
+        cluster = KnownCluster([shared.own_server]) if shared.own_server else shared.cluster
+        for address in tuple(cluster.names):
+            with trio.move_on_after(READY_SECONDS):
+                greeting = await ask_greeting(address, cluster, shared.tls, shared.open_stream)
+                if not isinstance(greeting, str) and not greeting.why_not_ready:
+                    return True
+        return False
 
     async def add_member(self, name: NodeId, address: str) -> Index:
         """See `Server.add_member`."""

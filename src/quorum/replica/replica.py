@@ -221,6 +221,10 @@ class Replica(Generic[S]):
         """
         return Watch(self._session, lambda: self.look(question, *args, **kwargs))
 
+    async def is_ready(self) -> bool:
+        """See `Server.is_ready`."""
+        return await self.server.is_ready()
+
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
 

@@ -21,7 +21,7 @@ from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.replica.serve import serve
 from quorum.settings import Settings, load_settings
 from quorum.storage.disk import RealDisk
-from quorumkit.addresses import WILDCARDS, parse_address
+from quorumkit.addresses import WILDCARDS, format_address, parse_address
 from quorumkit.nursery import background_tasks
 from quorumkit.system import lock_file
 
@@ -43,7 +43,8 @@ async def serve_and_connect(
 
     One of the processes runs the server. When it ends or crashes, another one takes the server
     over. Each process gets a client, as from `connect`: it has `do`, `read` and `watch`, but no
-    `peek`, and its queries are methods of the class, not lambdas.
+    `peek`, and its queries are methods of the class, not lambdas. Its calls also succeed through
+    other machines, so let a rollout wait for its `is_ready`.
 
     Args:
         state: a new object whose class marks its commands.
@@ -70,7 +71,15 @@ async def serve_and_connect(
     async with background_tasks() as nursery:
         await nursery.start(_serve_when_free, found.directory, open_server)
         async with connect(_servers(found), state_type, tls=found.tls, timeout=timeout) as client:
+            client._shared.own_server = _own_server(found)  # noqa: SLF001 - of this package
             yield client
+
+
+def _own_server(settings: Settings) -> str:
+    host, port = parse_address(settings.listen)
+    if host in WILDCARDS:
+        host = "::1" if ":" in host else "127.0.0.1"
+    return f"{settings.name}={format_address((host, port))}"
 
 
 def _servers(settings: Settings) -> list[str]:

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
+from quorum import health
 from quorum.config import Config
 from quorum.core.effects import Announce, Role
 from quorum.core.messages import (
@@ -377,6 +378,15 @@ class Server:
         if self._loop.is_closed:
             statistics = _after_stop(statistics)
         return self.amend_statistics(statistics) if self.amend_statistics else statistics
+
+    async def is_ready(self) -> bool:
+        """Return whether this server does its part; answer a readiness probe with this.
+
+        In a rollout, stop the next server only when this one is ready. `quorum.health.check` also
+        gives the reason.
+        """
+        await trio.lowlevel.checkpoint()
+        return health.check(self.statistics()).ready
 
     def counters(self) -> Counters:
         """Return the driver's counters since it started."""
