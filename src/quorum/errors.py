@@ -113,10 +113,15 @@ class Indeterminate(ProposalError):
     outcome = IN_DOUBT
 
 
-class StateDiffers(Unavailable):
-    """This server's state differs from that of the majority, so it answers no command or read.
+CHOOSE_A_STATE = (
+    "If no server with the right state is left, choose one with `quorum accept DIRECTORY`"
+)
 
-    Ask another server, and repair this one: see "Replicas differ" in `docs/operations.md`.
+
+class StateDiffers(Unavailable):
+    """This server's state differs from the right one, so it answers nothing until its repair.
+
+    Ask another server, and see "Replicas differ" in `docs/operations.md`.
     """
 
 

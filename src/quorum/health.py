@@ -21,7 +21,7 @@ from attrs import frozen
 
 from quorum.core.messages import Index, NodeId, Term
 from quorum.core.raft import Statistics
-from quorum.errors import describe_loss
+from quorum.errors import CHOOSE_A_STATE, describe_loss
 
 __all__ = ["Readiness", "check"]
 
@@ -74,9 +74,7 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
     if statistics.stalled:
         return "the disk has stalled: a write is under way for longer than disk_grace"
     if statistics.difference is not None:
-        return str(statistics.difference)
-    if statistics.awaits_comparison:
-        return "its state differed from that of the majority, and has not been compared again yet"
+        return f"{statistics.difference}. {CHOOSE_A_STATE}"
     if statistics.needs_state:
         return "its log gives another state with this code, so it waits for the leader's state"
     if statistics.leader is None:

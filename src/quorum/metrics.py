@@ -129,9 +129,12 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     )
     text = "Voters that do not answer this server; 0 for a follower with a leader."
     yield _gauge("silent_voters", text, server, len(statistics.silent))
-    difference = statistics.difference
-    text = "0 normally; 1 if states differ and none has a majority; 2 if this server is outvoted."
-    yield _gauge("state_differs", text, server, 1 + difference.outvoted if difference else 0)
+    text = "0 normally; 2 while this server is outvoted."
+    yield _gauge("state_differs", text, server, 2 if statistics.difference else 0)
+    found = statistics.last_difference
+    text = "entry whose answers here may have been wrong; 0 if none. It stays after a repair."
+    yield _gauge("difference_first_index", f"The first {text}", server, found.first if found else 0)
+    yield _gauge("difference_last_index", f"The last {text}", server, found.last if found else 0)
     role = GaugeMetricFamily("quorum_role", "1 for the server's role.", labels=("server", "role"))
     for each in Role:
         role.add_metric((server, each.value), each is statistics.role)

@@ -29,6 +29,8 @@ def election_timeout(state: State) -> None:
     if lost_data := readiness.lost_majority(state):
         state.warn("majority_lost", f"finds that {describe_loss(lost_data)}")
     may_lead = membership.may_lead(state)
+    if state.outvoted:  # it may have the longest log, so it must be able to lead and hand over
+        state.needs_state = False
     is_unfit = state.stalled or state.needs_state
     if is_unfit or not (may_lead or state.log.members.is_voter(state.id)):
         # This server cannot lead, so it only forgets its leader. Otherwise a removed server and its

@@ -227,6 +227,16 @@ class StateDiscarded:
     """The state machine's state is wrong, and the log cannot repair it (`extensions.repair`)."""
 
 
+@frozen
+class StateBackedUp:
+    """The state of an outvoted server is saved, so a repair may replace it."""
+
+
+@frozen
+class StateAccepted:
+    """An operator has declared the state of an outvoted server right."""
+
+
 Event: TypeAlias = (
     Received
     | PeerStopped
@@ -246,5 +256,7 @@ Event: TypeAlias = (
     | SnapshotArrived
     | SnapshotSent
     | StateDiscarded
+    | StateBackedUp
+    | StateAccepted
 )
 """Anything that a driver tells the core."""

@@ -492,6 +492,10 @@ class ServerDigests:
     environment: str
     """The settings of its interpreter, one in each line (see `quorum.machine.environment`)."""
     digests: tuple[Digest, ...]
+    code: int = 0
+    """The identity of its code (see `quorum.machine.command_code`)."""
+    wanted: Index = 0
+    """If not 0, the server asks for a comparison at this entry or a later one."""
 
 
 @frozen
@@ -501,7 +505,7 @@ class Digests:
     term: Term
     rows: tuple[ServerDigests, ...]
     outvoted: bool = False
-    """The leader knows that the receiver differed from the majority when it was last compared."""
+    """The follower that sends this has a wrong state, or none."""
 
 
 Message: TypeAlias = (

@@ -47,6 +47,8 @@ from quorum.core.events import (
     SnapshotArrived,
     SnapshotRequested,
     SnapshotSent,
+    StateAccepted,
+    StateBackedUp,
     StateDiscarded,
     TransferRequested,
     UpgradeProposed,
@@ -92,7 +94,7 @@ from quorum.core.messages import (
 )
 from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received, withdraw
-from quorum.core.state import State
+from quorum.core.state import Difference, State
 from quorumkit.contract import HALF_DONE, ROUNDING, foreign, invalid_time, refuse_foreign
 
 if TYPE_CHECKING:
@@ -121,7 +123,8 @@ class Raft:
         machine_release: int = 0,
         searching: bool = False,
         applied: Index = 0,
-        must_agree: bool = False,
+        code: int = 0,
+        difference: Difference | None = None,
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
 
@@ -131,7 +134,8 @@ class Raft:
         `searching` a server with an empty log starts no election before the event `SearchEnded`.
         `applied` is the last entry of a machine that has its state already. It is 0, or an entry
         from the snapshot's mark on; `Restore` and `Apply` are then left out up to there. With
-        `must_agree` the server is not ready before a comparison (`Statistics.awaits_agreement`).
+        the identity of an application's `code`, the server is not ready before a comparison. With
+        a `difference` from before the restart, it begins as outvoted.
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -151,7 +155,7 @@ class Raft:
             applied=applied,
             applying=applied or log.mark.index,
         )
-        state.comparison.is_required = must_agree
+        comparison.start(state, code, difference)
         if config.lease_drift is not None:
             # This server may have promised a leader before the restart not to vote (see `lease`).
             state.heard = now
@@ -210,6 +214,11 @@ class Raft:
     def identity(self) -> Identity:
         """The server ID and cluster ID that accompany each outgoing message."""
         return self._state.identity
+
+    @property
+    def is_outvoted(self) -> bool:
+        """True while this server's state is known to be wrong."""
+        return self._state.outvoted
 
     @property
     def snapshot_mark(self) -> SnapshotMark:
@@ -286,6 +295,10 @@ class Raft:
                 snapshots.on_snapshot_sent(state, event)
             case StateDiscarded():
                 repair.on_state_discarded(state)
+            case StateBackedUp():
+                state.comparison.is_backed_up = True
+            case StateAccepted():
+                comparison.on_state_accepted(state)
             case _ as never:
                 refuse_foreign(never, "an event of quorum.core")
 
@@ -321,8 +334,6 @@ class Raft:
     def _receive_rare(self, sender: NodeId, message: Message, server_id: ServerId) -> None:
         state = self._state
         assert not isinstance(message, (RequestVote, VoteReply, AppendEntries, AppendReply))
-        if state.comparison.outvoted_peers and outvoted.refuses_peer(state, sender, message):
-            return
         if isinstance(message, (ReadIndex, Forward)):
             state.thrift.note_request(state, sender)
         match message:
@@ -425,8 +436,6 @@ class Raft:
         """Emit the effects for all events of this step."""
         state = self._state
         if state.is_leader:
-            if state.comparison.outvoted_peers:
-                comparison.remind_outvoted(state)
             self._lead()
         if state.transfer is not None:
             transfer.pursue(state, state.transfer)

@@ -159,7 +159,8 @@ def _install(state: State, mark: SnapshotMark) -> None:
     state.commit = state.applying = mark.index
     state.run, state.unsaved = None, None
     state.unsnapshotted_bytes = 0
-    state.reset, state.needs_state = mark, False
+    state.reset = mark
+    repair.note_replaced(state, mark)
     state.out.append(Restore(mark))
 
 

@@ -100,18 +100,17 @@ class Difference:
 
     first: Index
     last: Index
-    """The difference arose at one of the entries `first` to `last`, or outside any command."""
+    """The difference arose at one of the entries `first` to `last`, or outside any command. The
+    server's answers for these entries may have been wrong."""
     others: tuple[NodeId, ...]
-    """The servers that have another state."""
-    outvoted: bool
-    """True if those servers are a majority with equal states. False if no state has a majority."""
+    """The servers that have the right state."""
+    outvoted: bool = True
+    """Always True, because the leader decides if no state has a majority."""
 
     def __str__(self) -> str:
-        names = ", ".join(self.others)
-        others = f"the majority ({names})" if self.outvoted else names
         return (
-            f"its state differs from that of {others}, since one of the entries {self.first} to "
-            f"{self.last}"
+            f"its state differs from that of the majority or the leader ({', '.join(self.others)}), "
+            f"since one of the entries {self.first} to {self.last}"
         )
 
 
@@ -119,24 +118,30 @@ class Difference:
 class Comparison:
     """The state digests of this server and of the others (see `comparison`)."""
 
-    own: dict[Index, tuple[Digest, float]] = field(factory=dict)
-    """Our digests, oldest first, each with the time at which it was reported."""
+    own: dict[Index, Digest] = field(factory=dict)
+    """Our digests, oldest first."""
     environment: str = ""
     others: dict[NodeId, ServerDigests] = field(factory=dict)
     decided: Index = 0
-    """The newest index at which some state had a majority."""
+    """The newest index at which the right state is known."""
     agreed: Index = 0
-    """The newest index at which our state had a majority."""
+    """The newest index at which our state was right."""
     difference: Difference | None = None
-    was_outvoted: bool = False
-    """The leader says that our state differed from the majority's when it was last compared."""
+    """The last finding. It stays after a repair; `State.outvoted` says whether it still holds."""
+    code: int = 0
+    """The identity of our code; see `quorum.machine.command_code`."""
     is_required: bool = False
     """True while this server is not ready, because no comparison since its start has shown that it
     has the state of the majority."""
-    minority: frozenset[NodeId] = frozenset()
-    """The servers, learners too, that differed from us and the majority when last compared."""
-    outvoted_peers: dict[NodeId, ServerId] = field(factory=dict)
-    """The voters whose states were last seen to differ from the majority's, with their disks."""
+    ordered: tuple[Term, Index] = (0, 0)
+    """The last entry with which we, as the leader, have ordered a comparison."""
+    is_backed_up: bool = False
+    """True once the driver has saved the differing state, so that a repair may replace it."""
+    has_restarted: bool = False
+    """True if the finding is from before this start, and no repair has followed."""
+    repair_term: Term = 0
+    repaired_at: Index = 0
+    """The term of the last repair, and the index of its snapshot."""
     results: dict[NodeId, tuple[tuple[Index, Index], Index, int]] = field(factory=dict)
     """For each peer: our `Digest.start` and the peer's, the last index that was compared, and the
     difference between the two `Digest.results` at that index."""

@@ -154,6 +154,8 @@ _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
 _DIGESTS_BODY = struct.Struct("<BBQHB")
 _DIGESTS_ROW = struct.Struct("<BHB")  # the lengths of name and environment, and the digests' count
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
+_ROW_FIELDS = b"fields".ljust(DIGEST_BYTES)
+"""Marks a digest of the entry 0 that carries a row's newer fields, because 0.4 ignores it."""
 _HELLO_BODY = struct.Struct("<BBBBBBBBB")
 _ANNOUNCEMENT = struct.Struct("<QHH")
 _CHUNK_BODY = struct.Struct("<BBQQ")
@@ -234,8 +236,10 @@ def _encode(message: Message) -> bytes:
 
 def _pack_row(row: ServerDigests) -> bytes:
     name, environment = row.server.encode(), row.environment.encode("ascii")
-    head = _DIGESTS_ROW.pack(len(name), len(environment), len(row.digests))
-    digests = (_DIGEST.pack(*astuple(digest)) for digest in row.digests)
+    digests = [_DIGEST.pack(*astuple(digest)) for digest in row.digests]
+    if row.code or row.wanted:
+        digests.insert(0, _DIGEST.pack(0, _ROW_FIELDS, row.wanted, row.code, 0))
+    head = _DIGESTS_ROW.pack(len(name), len(environment), len(digests))
     return b"".join((head, name, environment, *digests))
 
 
@@ -345,7 +349,10 @@ def _read_digests(data: bytes) -> Digests:
         name, text, packed = (data[start:stop] for start, stop in pairwise(edges))
         check_name(name.decode())
         digests = tuple(starmap(Digest, _DIGEST.iter_unpack(packed)))
-        rows.append(ServerDigests(name.decode(), text.decode("ascii"), digests))
+        code = wanted = 0
+        if digests and digests[0].state == _ROW_FIELDS:
+            code, wanted, digests = digests[0].results, digests[0].start, digests[1:]
+        rows.append(ServerDigests(name.decode(), text.decode("ascii"), digests, code, wanted))
     if len(rows) != row_count:
         raise ValueError(f"it has the digests of {len(rows)} servers, not of {row_count}")
     return Digests(term, tuple(rows), _boolean(outvoted))

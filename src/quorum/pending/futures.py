@@ -13,6 +13,7 @@ from attrs import define, field
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.messages import Index, NodeId, Term
 from quorum.errors import (
+    CHOOSE_A_STATE,
     ChangeRefused,
     DiskStalled,
     Indeterminate,
@@ -256,7 +257,9 @@ def removed() -> ServerRemoved:
 
 def differs() -> StateDiffers:
     """Return the error for a request at a server whose state is not that of the majority."""
-    return StateDiffers(f"{Refusal.DIFFERS.value}: ask another server, and see this one's log")
+    return StateDiffers(
+        f"{Refusal.DIFFERS.value}: ask another server, and see this one's log. {CHOOSE_A_STATE}"
+    )
 
 
 def superseded() -> ProposalError:

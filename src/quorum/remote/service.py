@@ -46,7 +46,13 @@ from quorum.remote import protocol
 from quorum.remote.answers import Answers
 from quorum.remote.methods import find_query
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorum.trio.server import Server, call_meters, open_current_snapshot, watch_turn
+from quorum.trio.server import (
+    Server,
+    call_meters,
+    open_current_snapshot,
+    refuse_if_outvoted,
+    watch_turn,
+)
 from quorumkit.bridge.callers import Facade
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
@@ -341,6 +347,7 @@ class Service:
 
     async def _look(self, ask: Callable[[Any], bytes], read_id: bytes) -> bytes:
         """Run a query, unless this is the repetition of a slow one."""
+        refuse_if_outvoted(self._server)
         if (kept := self._slow_answers.get(read_id)) is not None:
             return kept
         self._check_memory()  # check again: one entry or barrier can wake many readers at once
@@ -377,10 +384,10 @@ class Service:
         return False
 
     def _why_behind(self) -> str:
-        """Return why this server gets no new entries; an empty text if it does."""
+        """Return why this server cannot show new entries; an empty text if it can."""
         statistics = self._server.statistics()
         is_behind = statistics.leader is None or statistics.removed or statistics.stalled
-        return check(statistics).why if is_behind else ""
+        return check(statistics).why if is_behind or statistics.difference else ""
 
     def _query(self, call: bytes) -> Callable[[Any], bytes]:
         """Return the function of the state that answers a client's query."""

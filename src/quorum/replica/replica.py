@@ -43,7 +43,14 @@ from quorum.pending.futures import differs
 from quorum.remote.service import accept_clients
 from quorum.replica.expiry import expire_while_leading
 from quorum.storage import Storage
-from quorum.trio.server import Server, call_meters, has_state, open_server, watch_turn
+from quorum.trio.server import (
+    Server,
+    call_meters,
+    has_state,
+    open_server,
+    refuse_if_outvoted,
+    watch_turn,
+)
 from quorumkit.nursery import background_tasks
 from quorumkit.waiting_room import WaitingRoom
 
@@ -191,7 +198,8 @@ class Replica(Generic[S]):
         """Call `question` on the local object, which may be stale, and return its result.
 
         A restarted server shows at least what it had shown before. If it has to get that state
-        from the leader first, this raises `Unavailable`, whereas `look` and `watch` wait.
+        from the leader first, this raises `Unavailable`, whereas `look` and `watch` wait. All three
+        raise `StateDiffers` while the state is known to be wrong.
         """
         if not has_state(self.server):
             raise Unavailable(
@@ -205,6 +213,7 @@ class Replica(Generic[S]):
     def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
         if marked(question) is not None:
             raise TypeError(f"{command_of(question)} is a command: use `do`")
+        refuse_if_outvoted(self.server)
         return self._session.machine.look(partial(_answer, self._path, question, args, kwargs))
 
     def watch(
@@ -370,7 +379,7 @@ class LocalClient:
 
 
 async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:
-    """Make an attempt. A server that has stopped or differs needs an operator, not a retry."""
+    """Make an attempt. A server that has stopped or differs may stay so, so do not retry."""
     try:
         return await request(*arguments)
     except StateDiffers:
@@ -449,7 +458,7 @@ async def _expire(part: Replica[Expiring]) -> None:
     """Run the expiry timer of one part of the replicated object."""
     await expire_while_leading(
         part.server,
-        next_expiry=lambda: part.peek(lambda state: state.next_expiry()),
+        next_expiry=lambda: part._state.next_expiry(),  # noqa: SLF001 - `peek` may refuse
         tick=lambda: part.do(Expiring.tick),
     )
 

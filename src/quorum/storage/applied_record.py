@@ -1,7 +1,7 @@
 """The record of what a server has applied, with which it checks its replay after a crash. No I/O.
 
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
-    code       length u32 · CRC-32 u32 · JSON with the server ID and the identity of the code
+    code       length u32 · CRC-32 u32 · JSON with the server ID, the code's identity and a difference
 
 The progress is overwritten before each answer, and synced a little later. So it survives a crash of
 the process, but a power cut may lose its end. The code is written and synced once for each start.
@@ -16,9 +16,10 @@ from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
-from attrs import frozen
+from attrs import astuple, frozen
 
 from quorum.core.messages import DIGEST_BYTES, Digest, ServerId, Term
+from quorum.core.state import Difference
 from quorum.storage.record_format import SECTOR
 
 _HEAD: Final = struct.Struct("<II")
@@ -44,8 +45,8 @@ class AppliedRecord:
     Otherwise 0. No caller was told a result for the unapplied entries of that term, so it does not
     matter if their code is edited.
     """
-    is_outvoted: bool
-    """True if the server stopped while a majority had another state."""
+    difference: Difference | None
+    """The finding, if the server is outvoted."""
 
 
 def pack_progress(
@@ -56,12 +57,20 @@ def pack_progress(
     return _sealed(_STOP.pack(term, led_term, is_outvoted) + b"".join(rows))
 
 
-def pack_record(progress: bytes, server_id: ServerId, code: int, *, has_triggers: bool) -> bytes:
+def pack_record(
+    progress: bytes,
+    server_id: ServerId,
+    code: int,
+    difference: Difference | None,
+    *,
+    has_triggers: bool = False,
+) -> bytes:
     """Encode a whole record."""
     fields = {
         "server_id": server_id,
         "code": {"": code},  # 0.4 has a checksum for each command here
         "has_triggers": has_triggers,
+        "difference": difference and astuple(difference),
     }
     described = json.dumps(fields).encode()
     return progress.ljust(SECTOR, b"\0") + _sealed(described)
@@ -81,6 +90,8 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
         return None
     digests.sort(key=lambda digest: digest.index)
     code = sum(described["code"].values())
+    # 0.4 has only the flag, and so has a server that crashed right after the finding.
+    first, last, others, *_ = described.get("difference") or (1, digests[-1].index, ())
     return AppliedRecord(
         server_id=described["server_id"],
         code=code,
@@ -88,7 +99,7 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
         digests=tuple(digests),
         term=term,
         led_term=led_term,
-        is_outvoted=is_outvoted,
+        difference=Difference(first, last, tuple(others)) if is_outvoted else None,
     )
 
 

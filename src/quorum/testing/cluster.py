@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from random import Random
 from typing import Any, Generic, TypeVar
 
@@ -158,7 +159,7 @@ class Cluster(Generic[M]):
         while len({server.applied_index for server in self.servers.values()}) > 1:  # noqa: ASYNC110
             await trio.sleep(LOOK_SECONDS)
         return [
-            self.replicas[name].peek(lambda state: state)
+            deepcopy(self.replicas[name]._state)  # noqa: SLF001 - also if it differs
             if name in self.replicas
             else self.machines[name]
             for name in self.servers
@@ -173,8 +174,8 @@ async def _check_replicas(cluster: Cluster[Any]) -> None:
         while len(servers) > 1:
             found = [server.statistics() for server in servers]
             for each in found:
-                if each.difference is not None:
-                    raise MachineFailed(f"{each.id} reports that {each.difference}: {CAUSES}")
+                if each.last_difference is not None:
+                    raise MachineFailed(f"{each.id} reports that {each.last_difference}: {CAUSES}")
             if all(each.compared >= goal for each in found):
                 return
             await trio.sleep(LOOK_SECONDS)

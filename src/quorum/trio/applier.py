@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 from functools import partial
 from itertools import accumulate, count
@@ -74,6 +74,13 @@ class _Started(NamedTuple):
     job: Job[Sequence[Any]]
 
 
+class _Pause(NamedTuple):
+    """A request to leave the machine alone, between these two events."""
+
+    begun: trio.Event
+    ended: trio.Event
+
+
 class Applier:
     """Performs the `Apply`, `Restore` and `Snapshot` effects for one state machine."""
 
@@ -110,7 +117,7 @@ class Applier:
         self._seconds = 0.0
         """The time spent applying commands since the last report to the snapshot schedule."""
         self._digests = digests
-        self._effects: deque[Order | _Started | DigestTaker] = deque()
+        self._effects: deque[Order | _Started | _Pause | DigestTaker] = deque()
         """The queued effects, oldest first.
 
         A `DigestTaker` in the queue means "take a digest now".
@@ -152,7 +159,7 @@ class Applier:
     def _is_awaited(self) -> bool:
         return bool(len(self._pending) or self._watchers)
 
-    def _enqueue(self, order: Order | _Started) -> None:
+    def _enqueue(self, order: Order | _Started | _Pause) -> None:
         """Queue an effect. Short runs that wait for a thread are joined, to save calls to it."""
         effects = self._effects
         under_way = 1 if self._gathering is None else 0
@@ -194,6 +201,17 @@ class Applier:
         for run in _slices(entries):
             await self._apply(run)
             await trio.lowlevel.checkpoint()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Wait for the queued effects, and perform no further ones during the block."""
+        pause = _Pause(trio.Event(), trio.Event())
+        self._enqueue(pause)
+        try:
+            await pause.begun.wait()
+            yield
+        finally:
+            pause.ended.set()
 
     def discard_state(self) -> None:
         """Hide the state from readers, because it may be wrong, until a `Restore` replaces it."""
@@ -246,6 +264,9 @@ class Applier:
                             if self._recorder is not None:
                                 self._recorder.snapshot_begun()
                             await self._snapshots.take(mark, nursery)
+                        case _Pause(begun, ended):
+                            begun.set()
+                            await ended.wait()
                         case DigestTaker() as digests:
                             await digests.take()
                     self._effects.popleft()
@@ -400,7 +421,8 @@ class Applier:
         A state machine on disk, and the record of applied entries, have files of their own. After a
         crash, those files must not be ahead of the log.
         """
-        if self._wait_durable and (self._host.directory is not None or not self.has_state):
+        is_repair = not self.has_state or (self._recorder and self._recorder.difference)
+        if self._wait_durable and (self._host.directory is not None or is_repair):
             await self._wait_durable(mark)
         await self._restore(mark)
         if self._recorder is not None and not self._recorder.is_recording and self.has_state:
@@ -472,6 +494,8 @@ class Applier:
             del orders[1]
             if isinstance(skipped, Snapshot):
                 self._snapshots.skip(skipped.mark)
+            elif isinstance(skipped, _Pause):
+                orders.append(skipped)
         return True
 
     def _wake_watchers(self) -> None:

@@ -33,10 +33,8 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
     recorder, statistics = loop.recorder, loop.core.statistics()
     if recorder is None or not recorder.is_recording or loop.failure or statistics.stalled:
         return
-    if statistics.difference is not None or statistics.awaits_comparison:
-        # A state that may be wrong must not replace the log.
-        recorder.write(is_outvoted=bool(statistics.difference and statistics.difference.outvoted))
-        return
+    if statistics.difference is not None:
+        return  # a wrong state must not replace the log
     index = loop.applier.index
     if not (loop.applier.is_settled and statistics.snapshot_index <= index <= statistics.durable):
         return  # the stop has interrupted a command, or the installation of the leader's snapshot

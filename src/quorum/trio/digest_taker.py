@@ -5,7 +5,7 @@ and must choose that entry without asking each other. So a busy server takes a d
 first entry of each period of cluster time. Each server chooses a period that is long compared with
 the time of its digests. Periods are powers of two of seconds, so servers with periods of 2 s and 8
 s still meet every 8 s. A quiet server takes a digest at its last entry, which is the same on all
-servers.
+servers. And the leader can order one with an entry, for a server that has just started.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import trio
 from attrs import evolve
 
 from quorum.core.events import Digested
+from quorum.core.extensions.comparison import COMPARE
 from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, Kind, SnapshotMark
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
@@ -107,10 +108,13 @@ class DigestTaker:
         """Seconds of the last two digests in the event loop. The smaller one counts, because one
         may have included a garbage collection, or the first use of a class by the encoder."""
         self._last_error = ""
+        self._is_ordered = False
+        """True if the last applied entry is the leader's order to take a digest."""
 
     def applied(self, entries: Entries, results: Sequence[Any]) -> None:
         """Note a run that the machine has applied."""
         self._index, self._stamp = entries.last, entries.stamps[-1]
+        self._is_ordered = entries.payloads[-1] == COMPARE
         if entries.kinds.strip(_NOOP):
             self._changed = True
         for result in results:
@@ -159,9 +163,10 @@ class DigestTaker:
 
     def due_after(self, entries: Entries) -> Index | None:
         """Return the first of these entries after which a digest is due, if there is one."""
-        if entries.stamps[-1] < self._due and not self._every:
+        if entries.stamps[-1] < self._due and not self._every and _NOOP not in entries.kinds:
             return None
-        index = entries.first + bisect_left(entries.stamps, self._due)
+        ordered = [index for index, payload in entries.of_kind(Kind.NOOP) if payload == COMPARE]
+        index = min([entries.first + bisect_left(entries.stamps, self._due), *ordered])
         if self._every:
             index = min(index, entries.first + -entries.first % self._every)
         return index if index <= entries.last else None
@@ -192,6 +197,8 @@ class DigestTaker:
         """Take a digest of the machine as it is now. Apply nothing until this returns."""
         if self._stamp >= self._due:
             self._due = inf
+        while self._is_ordered and self._ended == inf:  # noqa: ASYNC110 - rare, so no event
+            await trio.sleep(QUICK_SECONDS_MAX)
         if self._ended == inf:
             return
         self._taken = self._index

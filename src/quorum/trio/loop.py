@@ -39,6 +39,7 @@ from quorum.core.events import (
     SearchEnded,
     SnapshotArrived,
 )
+from quorum.core.extensions.comparison import VERDICTS
 from quorum.core.messages import (
     Entries,
     Identity,
@@ -109,6 +110,8 @@ class Loop:
         """The latest announcement of role, term and leader."""
         self.announcement = trio.Event()
         """An event that is set, and then replaced, at each new announcement."""
+        self.verdict = trio.Event()
+        """Set when this server is outvoted, and when that ends (see `difference_keeper`)."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
         self.led_term: Term = 0
@@ -149,6 +152,7 @@ class Loop:
             if code is not None:
                 server_id = self.core.identity.server_id
                 self.recorder = Recorder(code, storage, digests, server_id)
+                self.recorder.difference = self.core.statistics().difference
                 digests.on_digest = self.recorder.digested
         self.snapshots = SnapshotTaker(
             host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
@@ -333,10 +337,18 @@ class Loop:
             case Trim():
                 self._writer.trim(effect)
             case Report(event, text, warning):
+                if event in VERDICTS:
+                    self._note_verdict()
                 level = WARNING if warning else INFO
                 log_event(level, event, "%(server)s %(detail)s", server=self.id, detail=text)
             case _ as never:
                 assert_never(never)
+
+    def _note_verdict(self) -> None:
+        self.verdict.set()
+        if self.recorder is not None:
+            self.recorder.difference = self.core.statistics().difference
+            self.recorder.write()
 
     def _run_machine(self, orders: Sequence[Order]) -> list[Event]:
         events: list[Event] = []

@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from quorum.core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
+from quorum.core.state import Difference
 from quorum.log import log_event
 from quorum.machine.command_code import CommandCode
 from quorum.storage import KeepsAppliedRecord, Storage
@@ -63,6 +64,8 @@ class Recorder:
         self.code = code
         self.has_own_code = bool(code.identity)
         """False if all commands are those of the library, which the application cannot edit."""
+        self.difference: Difference | None = None
+        """The finding, while this server is outvoted."""
         self.is_recording = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._server_id = digests, server_id
@@ -98,17 +101,25 @@ class Recorder:
             self._snapshots.append(Digest(0, b""))
         if self.needs_digest:
             self._take_digest()
-        if self._storage is not None:
-            record = pack_record(
-                self._progress(led_term),
-                self._server_id,
-                self.code.identity,
-                has_triggers=self.code.has_triggers,
-            )
-            try:
-                await self._storage.save_applied(record)
-            except OSError as error:
-                self._warn(error)
+        await self.save(led_term)
+
+    async def save(self, led_term: Term = 0) -> None:
+        """Write the whole record durably."""
+        if not self.is_recording or self._storage is None:
+            return
+        code, progress = self.code, self._progress(led_term)
+        record = pack_record(
+            progress,
+            self._server_id,
+            code.identity,
+            self.difference,
+            has_triggers=code.has_triggers,
+        )
+        try:
+            await self._storage.save_applied(record)
+        except OSError as error:
+            self._warn(error)
+        self.write(led_term=led_term)  # entries may have been applied meanwhile
 
     def applied(self, entries: Entries) -> None:
         """Record a run of entries. Call this before their callers get the results."""
@@ -157,18 +168,18 @@ class Recorder:
         self._snapshots.append(self._digests.position())
         self.write()
 
-    def write(self, *, led_term: Term = 0, is_outvoted: bool = False) -> None:
+    def write(self, *, led_term: Term = 0) -> None:
         """Overwrite the progress in the record; see `AppliedRecord` for the arguments."""
         if self.is_recording and self._storage is not None:
             try:
-                self._storage.note_applied(self._progress(led_term, is_outvoted=is_outvoted))
+                self._storage.note_applied(self._progress(led_term))
             except OSError as error:
                 self._warn(error)
 
-    def _progress(self, led_term: Term, *, is_outvoted: bool = False) -> bytes:
+    def _progress(self, led_term: Term) -> bytes:
         states = () if self._state is None else (self._state,)
         digests = (*self._snapshots, *states, self._digests.position())
-        return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted)
+        return pack_progress(digests, self._term, led_term, is_outvoted=self.difference is not None)
 
     def _take_digest(self) -> None:
         """Take a digest now if that is quick. Otherwise overdraw the budget, to stop trying."""

@@ -10,9 +10,9 @@ does not trust the replay if
 3. the code was edited, and the log calls it after that digest. This includes those that this
    server has never applied, because another server may have acknowledged them.
 
-Nor does it trust the replay if its state differed from the majority's when it stopped.
+An outvoted server needs no check, because it answers nothing before a comparison.
 
-Such a server takes the state from the leader (`quorum.core.extensions.repair`), and cannot lead
+Any other one takes the state from the leader (`quorum.core.extensions.repair`), and cannot lead
 until then. A majority has each acknowledged command in its log. So if all servers were killed and
 edited together, either one whose replay is right becomes the leader, or there is no leader. In
 that case they stop, and leave their files as they are, until the old code runs or an operator
@@ -100,8 +100,8 @@ async def stop_without_leader(loop: Loop, problem: str) -> None:
 async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecord) -> str:
     assert loop.digests is not None
     assert loop.recorder is not None
-    if record.is_outvoted and loop.core.statistics().members.voters != (loop.id,):
-        return "its state differed from that of the majority when it stopped"
+    if loop.core.is_outvoted:
+        return ""
     start, applied = found.mark.index, applied_index_of(record, found)
     proven, gaps = start, set[int]()
     for recorded in record.digests:

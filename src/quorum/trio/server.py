@@ -32,7 +32,7 @@ from quorum.core.messages import (
     check_name,
 )
 from quorum.core.raft import Raft, Statistics
-from quorum.errors import ConfigError, DiskStalled, QuorumError
+from quorum.errors import ConfigError, DiskStalled, Indeterminate, QuorumError
 from quorum.log import log_event
 from quorum.machine.command_code import command_code_of
 from quorum.machine.state_machine import (
@@ -44,13 +44,14 @@ from quorum.machine.state_machine import (
 )
 from quorum.net.link import FindsCluster, Link
 from quorum.net.tcp import TcpLinks
-from quorum.pending.futures import stopped
+from quorum.pending.futures import differs, stopped
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
 from quorum.trio.addresses import keep_address
 from quorum.trio.backup_file import write_backup
 from quorum.trio.clean_stop import save_state
 from quorum.trio.counters import CallMeter, Counters
+from quorum.trio.difference_keeper import keep_differences
 from quorum.trio.futures import Waiter
 from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
@@ -99,7 +100,9 @@ class Server:
         `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
         `Config.command_bytes_max`.
         """
-        return succeeded(await self._pending.propose(command).wait())
+        result = await self._pending.propose(command).wait()
+        self._withhold_if_outvoted()
+        return succeeded(result)
 
     def submit(self, command: bytes) -> Waiter:
         """Start a proposal and return its future, without waiting for the result."""
@@ -118,7 +121,12 @@ class Server:
             return []
         waiter = self._pending.propose_many(commands)
         results: list[Any] = await waiter.wait()
+        self._withhold_if_outvoted()
         return results
+
+    def _withhold_if_outvoted(self) -> None:
+        if self._loop.core.is_outvoted:
+            raise Indeterminate("the state of this server differs, so its result may be wrong")
 
     async def read_barrier(self, *, lease: bool = False, max_age: float = 0.0) -> Index:
         """Wait until the local state machine has applied everything committed before this call.
@@ -491,6 +499,12 @@ def has_state(server: Server) -> bool:
     return server._loop.applier.has_state  # noqa: SLF001 - not a part of the public interface
 
 
+def refuse_if_outvoted(server: Server) -> None:
+    """Raise `StateDiffers` if the server's state is known to be wrong."""
+    if server._loop.core.is_outvoted:  # noqa: SLF001 - not a part of the public interface
+        raise differs()
+
+
 def simulate_crash(server: Server) -> None:
     """For tests: let the end of the server's block save nothing, as if its process were killed."""
     if recorder := server._loop.recorder:  # noqa: SLF001 - not a part of the public interface
@@ -601,9 +615,14 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     kept, config = host.mark_in(recovered), host.adapt(config)
     check_version(machine, recovered.mark.version, recovered.mark.index)
     code = command_code_of(machine) if host.observer is None else None
-    record, applied = None, kept.index if kept else 0
+    record = (
+        await load_record(storage, found.server_id)
+        if machine.has_digest and host.observer is None
+        else None
+    )
+    applied = kept.index if kept else 0
     if code is not None:
-        recovered, record = without_tail(recovered), await load_record(storage, found.server_id)
+        recovered = without_tail(recovered)
         applied = applied_index_of(record, recovered)
     core = Raft(
         id,
@@ -615,7 +634,8 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         machine_release=machine.release,
         searching=isinstance(links, FindsCluster),
         applied=applied,
-        must_agree=code is not None and bool(code.identity),
+        code=code.identity if code else 0,
+        difference=record.difference if record else None,
     )
     loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
     if kept is not None:
@@ -671,6 +691,7 @@ async def open_server(
                     if isinstance(links, TcpLinks):
                         keep = partial(keep_address, loop, links.announcer, nursery)
                         nursery.start_soon(loop.supervise, keep)
+                    nursery.start_soon(loop.supervise, partial(keep_differences, loop))
                     if distrust:
                         nursery.start_soon(
                             loop.supervise, partial(stop_without_leader, loop, distrust)

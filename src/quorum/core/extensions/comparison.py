@@ -3,24 +3,19 @@
 Raft gives all servers the same commands. Their states still differ if a command is not
 deterministic, or if something else changes the state. So each driver reports digests of its state
 (`quorum.trio.digest_taker`). The leader sends all digests that it knows, when there are new ones
-and once in each election timeout. Each follower answers with its own. The log is not involved.
+and once in each election timeout. Each follower answers with its own.
 
-Each server judges itself, at each index for which others have a digest too:
+Each server judges itself. The *jury* are the servers that answer the leader and are not outvoted.
 
-- If a majority of the voters has the same state as this server, this server is right, even if it
-  differed earlier.
-- If a majority agrees on another state, this server is *outvoted*. It refuses commands and
-  linearizable reads (see `outvoted`), and hands over its leadership. It still votes and stores
-  entries, so the cluster tolerates as many failures as before.
-- If the states differ and none has a majority, this server logs that and goes on, because nothing
-  shows which state is right. So a difference never stops a majority.
-
-A server that has started with other code may differ from its first entry on. So it is not ready
-before it has agreed with a majority once, and a rollout stops at the first server that differs.
-
-A restart makes an outvoted server forget the finding, but may not repair its state. So the other
-servers remember the finding. Until the next comparison the leader refuses that server's reads and
-commands, and reminds it of the finding, so that it is not ready.
+1. The right state is that of a majority of the voters. If the whole jury has a digest and no state
+   has a majority, it is the leader's.
+2. A server with another state is *outvoted*. It answers nothing (see `outvoted`), also after a
+   restart. It still votes and stores entries, so the cluster tolerates as many failures as before.
+3. It takes the leader's state once both have the same code (see `repair`), and answers again when a
+   comparison finds its state right.
+4. After a start or a repair, a server asks for a comparison, which the leader orders with an entry.
+   It is not ready before, so a rollout that waits for readiness stops at the first difference.
+5. An outvoted leader hands over to the jury. If that has no voter, an operator must choose a state.
 """
 
 from __future__ import annotations
@@ -30,27 +25,44 @@ from typing import Final
 from quorum.core import majority
 from quorum.core.effects import Report
 from quorum.core.events import Digested
-from quorum.core.messages import DIGESTS_MAX, Digest, Digests, Index, NodeId, ServerDigests
+from quorum.core.extensions import repair
+from quorum.core.messages import DIGESTS_MAX, Digest, Digests, Index, Kind, NodeId, ServerDigests
 from quorum.core.state import Difference, State, Transfer
+from quorum.errors import CHOOSE_A_STATE
 
 OWN_DIGESTS_MAX: Final = 1024
 """The number of its own digests that a server keeps, because the digests of other servers for the
 same indexes may arrive much later."""
 
 PATIENCE_TIMEOUTS: Final = 4
-"""Election timeouts to wait for a missing digest that could decide between two states."""
+"""Election timeouts without an answer after which a server leaves the jury."""
 
-HAND_OVER_TIMEOUTS: Final = 10
+HAND_OVER_TIMEOUTS: Final = 4
 """Election timeouts between two attempts to hand over, because each interrupts the writes."""
+
+COMPARE: Final = b"compare"
+"""The payload of a no-op entry after which all servers take a digest."""
+
+VERDICTS: Final = ("state_differs", "state_agrees", "state_accepted")
+"""The events of the reports with which a server becomes outvoted, or ceases to be."""
 
 NO_TAG: Final = 0
 """The tag of a transfer that no caller has requested."""
 
 
+def start(state: State, code: int, difference: Difference | None) -> None:
+    """Take over the identity of the code, and a finding from before the restart."""
+    comparison = state.comparison
+    comparison.code, comparison.is_required = code, bool(code)
+    if difference is not None and state.log.members.voters != (state.id,):
+        comparison.difference, comparison.decided = difference, difference.last
+        state.outvoted = comparison.has_restarted = True
+
+
 def on_digested(state: State, event: Digested) -> None:
     """Keep a digest of our own state. A second one for an index replaces the first."""
     own = state.comparison.own
-    own[event.digest.index] = event.digest, state.now
+    own[event.digest.index] = event.digest
     state.comparison.environment = event.environment
     state.comparison.next_exchange = state.now
     if len(own) > OWN_DIGESTS_MAX:
@@ -58,40 +70,39 @@ def on_digested(state: State, event: Digested) -> None:
 
 
 def exchange_if_due(state: State) -> None:
-    """On the leader: send all known digests to the followers, who answer with theirs."""
-    comparison = state.comparison
+    """On the leader: send the digests of the jury to the followers, who answer with theirs."""
+    comparison, timeout = state.comparison, state.config.election_timeout
     if not comparison.own or state.now < comparison.next_exchange:
         return
-    comparison.next_exchange = state.now + state.config.election_timeout
-    comparison.others = {n: row for n, row in comparison.others.items() if n in state.peers}
-    rows = (_own_row(state), *comparison.others.values())
+    comparison.next_exchange = state.now + timeout
+    comparison.others = {
+        name: comparison.others.get(name, ServerDigests(name, "", ()))
+        for name, peer in state.peers.items()
+        if state.now - peer.contact < PATIENCE_TIMEOUTS * timeout and not peer.is_outvoted
+    }
+    ours = _own_row(state)
+    rows = (*([] if state.outvoted else [ours]), *comparison.others.values())
     for name in state.peers:
-        state.send(name, Digests(state.term, rows, is_outvoted(state, name)))
+        state.send(name, Digests(state.term, rows))
+    _order_comparison(state, ours.wanted)
     if state.outvoted:
         _hand_over(state)
-
-
-def remind_outvoted(state: State) -> None:
-    """On the leader: remind the outvoted followers, before entries could make them ready."""
-    for name in state.comparison.outvoted_peers:
-        if is_outvoted(state, name):
-            state.send(name, Digests(state.term, (), outvoted=True))
+    elif state.peers and not any(map(state.log.members.is_voter, comparison.others)):
+        _compare_states(state, max(comparison.own), {})  # we are the whole jury
 
 
 def on_digests(state: State, sender: NodeId, message: Digests) -> None:
     """Note the digests of a follower, or all that the leader knows, and compare ours with them."""
     comparison = state.comparison
-    if message.outvoted or sender == state.leader:  # a reminder may be a leader's first message
-        comparison.was_outvoted = message.outvoted
-    if not message.rows:
-        return
     rows = {row.server: row for row in message.rows if row.server != state.id}
     if sender == state.leader:
         comparison.others = rows
-        state.send(sender, Digests(state.term, (_own_row(state),)))
+        has_no_say = state.outvoted or state.needs_state
+        state.send(sender, Digests(state.term, (_own_row(state),), has_no_say))
+        if state.outvoted:
+            repair.ask_if_due(state, rows.get(sender))
     elif sender in state.peers and sender in rows:
-        if comparison.others.get(sender) != rows[sender]:
-            comparison.others[sender], comparison.next_exchange = rows[sender], state.now
+        _on_follower_row(state, rows[sender], is_outvoted=message.outvoted)
     else:
         return
     _compare_environments(state)
@@ -103,17 +114,30 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
             _compare_results(state, name, digest)
 
 
-def is_outvoted(state: State, name: NodeId) -> bool:
-    """On the leader: return whether a follower was outvoted, and can still be compared.
+def on_state_accepted(state: State) -> None:
+    """Join the jury again, because an operator has chosen our state."""
+    if state.outvoted:
+        _rejoin_jury(state, max(state.comparison.own, default=0))
+        state.out.append(
+            Report("state_accepted", "goes on with its state, as an operator has chosen")
+        )
 
-    A follower whose digests now have another format could never clear itself, so it is not held to
-    the finding.
-    """
-    comparison, peer = state.comparison, state.peers.get(name)
-    if peer is None or comparison.outvoted_peers.get(name) != peer.server_id:
-        return False
-    row, (ours, _) = comparison.others.get(name), next(reversed(comparison.own.values()))
-    return row is None or not row.digests or row.digests[-1].format == ours.format
+
+def _on_follower_row(state: State, row: ServerDigests, *, is_outvoted: bool) -> None:
+    comparison = state.comparison
+    state.peers[row.server].is_outvoted = is_outvoted
+    if is_outvoted:
+        comparison.others.pop(row.server, None)
+    elif comparison.others.get(row.server) != row:
+        comparison.others[row.server], comparison.next_exchange = row, state.now
+    _order_comparison(state, row.wanted)
+
+
+def _order_comparison(state: State, wanted: Index) -> None:
+    """On the leader: append a `COMPARE`, unless this term has one at this index or a later one."""
+    comparison = state.comparison
+    if wanted and comparison.ordered < (state.term, wanted) and not state.is_handing_over:
+        comparison.ordered = state.term, state.append(Kind.NOOP, (COMPARE,))
 
 
 def _is_incomparable(state: State) -> bool:
@@ -121,16 +145,20 @@ def _is_incomparable(state: State) -> bool:
     comparison = state.comparison
     if not comparison.own:
         return False
-    ours, _ = next(reversed(comparison.own.values()))
+    ours = next(reversed(comparison.own.values()))
     rows = comparison.others.items()
     votes = {name: row.digests[-1].format == ours.format for name, row in rows if row.digests}
     return majority.lost(state.log.members, votes)
 
 
 def _own_row(state: State) -> ServerDigests:
-    newest = list(state.comparison.own.values())[-DIGESTS_MAX:]
-    digests = tuple(digest for digest, _ in newest)
-    return ServerDigests(state.id, state.comparison.environment, digests)
+    comparison, wanted = state.comparison, 0
+    if comparison.is_required and state.caught_up:
+        wanted = state.catch_up_goal + 1
+    if state.outvoted and comparison.repaired_at:
+        wanted = comparison.repaired_at + 1
+    digests = tuple(comparison.own.values())[1 - DIGESTS_MAX :]  # the wire needs one place
+    return ServerDigests(state.id, comparison.environment, digests, comparison.code, wanted)
 
 
 def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
@@ -139,7 +167,7 @@ def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
     found: dict[Index, dict[NodeId, Digest]] = {}
     for name, row in comparison.others.items():
         for digest in row.digests:
-            ours, _ = comparison.own.get(digest.index, (None, 0.0))
+            ours = comparison.own.get(digest.index)
             if ours and ours.format == digest.format and digest.index >= comparison.decided:
                 found.setdefault(digest.index, {})[name] = digest
     return sorted(found.items())
@@ -149,91 +177,90 @@ def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
 
 
 def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -> None:
-    comparison, members = state.comparison, state.log.members
-    ours, taken = comparison.own[index]
-    states = {name: digest.state for name, digest in digests.items()} | {state.id: ours.state}
-    others = tuple(sorted(name for name in digests if states[name] != ours.state))
+    ours = state.comparison.own[index]
+    states = {name: digest.state for name, digest in digests.items()}
+    if not state.outvoted:
+        states[state.id] = ours.state
+    if (right := _right_state(state, states, ours.format)) is None:
+        return
+    state.comparison.decided = index
+    if right == ours.state:
+        _agree(state, index, sorted(name for name in states if states[name] != right))
+    elif not state.outvoted:
+        _differ(state, index, sorted(name for name in states if states[name] == right))
+
+
+def _right_state(state: State, states: dict[NodeId, bytes], encoding: int) -> bytes | None:
+    """Return the right one of the jury's states; None while a missing digest could change that."""
+    members = state.log.members
     for candidate in states.values():
-        votes = {name: each == candidate for name, each in states.items()}
-        if majority.won(members, votes):
-            comparison.decided = index
-            if candidate == ours.state:
-                comparison.minority = comparison.minority.difference(digests).union(others)
-                _agree(state, index, others)
-                _note_outvoted(state, {name: not votes[name] for name in digests})
-            else:
-                _differ(state, index, tuple(name for name in others if votes[name]), outvoted=True)
-            return
-    is_overdue = state.now >= taken + PATIENCE_TIMEOUTS * state.config.election_timeout
-    # No state has a majority among these digests, but a missing digest could still give ours one.
-    # So wait for all voters. When they are overdue, report the difference, unless we differ only
-    # from servers that are already known to be wrong.
-    is_news = not comparison.minority.issuperset(others)
-    is_complete = states.keys() >= {*members.voters, *members.outgoing}
-    if others and (is_complete or (is_overdue and is_news)):
-        _differ(state, index, others, outvoted=False)
+        if majority.won(members, {name: each == candidate for name, each in states.items()}):
+            return candidate
+    for name, row in state.comparison.others.items():
+        is_comparable = not row.digests or row.digests[-1].format == encoding
+        if members.is_voter(name) and is_comparable and name not in states:
+            return None
+    return states.get(state.leader or "")
 
 
-def _agree(state: State, index: Index, others: tuple[NodeId, ...]) -> None:
-    """Record that a majority has our state at this index, and that `others` do not."""
+def _agree(state: State, index: Index, others: list[NodeId]) -> None:
+    """Record that our state is right at this index, and that those of `others` are not."""
     comparison = state.comparison
     comparison.agreed = index
     if 0 < state.catch_up_goal <= index:  # so the commands that we had missed are included
         comparison.is_required = False
-    if comparison.difference is not None and index >= comparison.difference.last:
-        comparison.difference, state.outvoted = None, False
-        text = f"has the state of the majority again, at entry {index}"
+    if state.outvoted:
+        _rejoin_jury(state, index)
+        text = f"has the right state again, at entry {index}"
         state.out.append(Report("state_agrees", text, warning=False))
     if others:
-        text = f"sees that {', '.join(others)} and the majority have different states"
-        state.warn("peer_differs", f"{text} at entry {index}: see the log there")
+        text = f"sees a wrong state at {', '.join(others)}"
+        state.warn("peer_differs", f"{text} after entry {index}: see the log there")
 
 
-def _note_outvoted(state: State, verdicts: dict[NodeId, bool]) -> None:
-    """Remember which of the voters that were compared differ from the majority."""
-    known = state.comparison.outvoted_peers
-    state.comparison.outvoted_peers = {
-        name: disk
-        for name, disk in state.log.members.server_ids
-        if verdicts.get(name, known.get(name) == disk)
-    }
-
-
-def _differ(state: State, index: Index, others: tuple[NodeId, ...], *, outvoted: bool) -> None:
-    """Report a difference when it is found, and again if a majority then outvotes us."""
+def _rejoin_jury(state: State, index: Index) -> None:
+    """Answer again. Forget our digests before this index, which must not outvote another server."""
     comparison = state.comparison
-    if state.outvoted or (comparison.difference is not None and not outvoted):
-        return
-    difference = Difference(min(comparison.agreed + 1, index), index, others, outvoted)
-    comparison.difference, state.outvoted = difference, outvoted
-    effect = (
-        "It refuses commands and linearizable reads"
-        if outvoted
-        else "No state has a majority, so all servers go on, and their answers may differ"
+    state.outvoted = state.needs_state = False
+    comparison.own = {at: digest for at, digest in comparison.own.items() if at >= index}
+
+
+def _differ(state: State, index: Index, others: list[NodeId]) -> None:
+    comparison = state.comparison
+    first, last = min(comparison.agreed + 1, index), max(index, state.applying)
+    comparison.difference, state.outvoted = Difference(first, last, tuple(others)), True
+    comparison.is_backed_up = comparison.has_restarted = False
+    text = (
+        f"reports that {comparison.difference}. Its answers for these entries may have been wrong. "
+        f"It answers nothing now, and repairs itself once it runs the leader's code. Look for a "
+        f'command that was edited or is not deterministic, and see "Replicas differ" in the runbook'
     )
-    advice = (
-        'Look for a command that is not deterministic, and see "Replicas differ" in the runbook'
-    )
-    state.out.append(Report("state_differs", f"reports that {difference}. {effect}. {advice}"))
+    state.out.append(Report("state_differs", text))
 
 
 def _hand_over(state: State) -> None:
-    """Transfer leadership to a voter of the majority, if one of them answers."""
+    """Transfer leadership to a voter of the jury, or ask for an operator if there is none."""
     comparison, timeout = state.comparison, state.config.election_timeout
     if state.transfer is not None or state.now < comparison.next_hand_over:
         return
-    assert comparison.difference is not None
+    jury = {
+        name: peer
+        for name, peer in state.peers.items()
+        if name in comparison.others and name in state.log.members.voters
+        # We send no snapshot, so a server that needs one cannot become the leader.
+        if peer.counts and (peer.is_outvoted is None or peer.match + 1 >= state.log.first)
+    }
     heirs = [
         (peer.match, name)
-        for name, peer in state.peers.items()
-        if name in comparison.difference.others
-        and name in state.log.members.voters
-        and peer.counts
-        and state.now - peer.contact < timeout
+        for name, peer in jury.items()
+        if peer.is_outvoted is False and state.now - peer.contact < timeout
     ]
     if heirs:
         comparison.next_hand_over = state.now + HAND_OVER_TIMEOUTS * timeout
         state.transfer = Transfer(max(heirs)[1], NO_TAG, state.now + timeout, state.term)
+    elif not jury:
+        text = "finds no server with the right state, so none answers. Start one that has it"
+        state.warn("state_lost", f"{text}. {CHOOSE_A_STATE}")
 
 
 # Differences that leave the states equal are only logged.
@@ -246,7 +273,7 @@ def _compare_results(state: State, name: NodeId, theirs: Digest) -> None:
     started. So two sums need not be equal, but their difference must stay the same.
     """
     comparison = state.comparison
-    ours, _ = comparison.own[theirs.index]
+    ours = comparison.own[theirs.index]
     starts, gap = (ours.start, theirs.start), ours.results - theirs.results
     known_starts, index, known_gap = comparison.results.get(name, (None, 0, 0))
     if known_starts != starts:

@@ -6,11 +6,9 @@ requests. `Raft` applies it around the rules of the paper, which know nothing of
 
 from __future__ import annotations
 
-from quorum.core import forwarding, snapshots
-from quorum.core.effects import Answer, Refusal, Refuse, SendSnapshot
+from quorum.core import snapshots
+from quorum.core.effects import Answer, Refusal, SendSnapshot
 from quorum.core.events import Event, Proposed, ReadRequested, SnapshotSent
-from quorum.core.extensions import comparison
-from quorum.core.messages import Forward, Kind, Message, NodeId, ReadIndex, ReadIndexReply
 from quorum.core.state import State
 
 
@@ -20,25 +18,6 @@ def refuses_caller(state: State, event: Event) -> bool:
         state.refuse(event.tag, Refusal.DIFFERS)
         return True
     return False
-
-
-def refuses_peer(state: State, sender: NodeId, message: Message) -> bool:
-    """On the leader: refuse a command or read of an outvoted follower, and return True.
-
-    The follower may have forgotten the finding in a restart.
-    """
-    if not comparison.is_outvoted(state, sender):
-        return False
-    match message:
-        case ReadIndex():
-            state.send(sender, ReadIndexReply(state.term, message.context, None))
-        case Forward(kind=Kind.COMMAND):
-            # Answer only the first copy of a request, which may have been appended before.
-            if not forwarding.note_received(state, sender, message):
-                forwarding.reply(state, sender, message, Refuse(0, Refusal.NOT_LEADER))
-        case _:
-            return False
-    return True
 
 
 def withhold(state: State) -> None:

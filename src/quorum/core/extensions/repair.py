@@ -4,12 +4,15 @@ That happens when commands were edited after a crash (`quorum.trio.replay_check`
 still votes and stores entries, but it applies nothing and does not campaign. Its replies say that
 its machine understands `NO_VERSION`. The leader then takes a snapshot and sends it. Unlike a
 follower in Figure 13, this one restores the snapshot although its log has the same entries.
+
+An outvoted follower (see `comparison`) asks in the same way. It keeps its state until the snapshot
+arrives, so it can withdraw the request.
 """
 
 from __future__ import annotations
 
 from quorum.core.effects import Restore, SendSnapshot, Trim
-from quorum.core.messages import NodeId, SnapshotMark
+from quorum.core.messages import NodeId, ServerDigests, SnapshotMark
 from quorum.core.progress import Progress
 from quorum.core.state import State
 
@@ -17,6 +20,31 @@ from quorum.core.state import State
 def on_state_discarded(state: State) -> None:
     """On a follower: apply nothing more until a snapshot arrives that is at least as new."""
     state.needs_state, state.applied = True, 0
+
+
+def ask_if_due(state: State, leader: ServerDigests | None) -> None:
+    """On an outvoted follower: decide whether to ask. `leader` is None if it is outvoted too.
+
+    With other code, the state would soon differ again. So would it with a command that is not
+    deterministic, which is why there is only one repair in a term. A restart allows one more with
+    any code, because it may have brought a correction.
+    """
+    comparison = state.comparison
+    state.needs_state = (
+        leader is not None
+        and comparison.is_backed_up
+        and comparison.repair_term < state.term
+        and (leader.code == comparison.code or comparison.has_restarted)
+    )
+
+
+def note_replaced(state: State, mark: SnapshotMark) -> None:
+    """On a follower: note that the leader's snapshot replaces the state."""
+    state.needs_state = False
+    if state.outvoted:
+        comparison = state.comparison
+        comparison.repair_term, comparison.repaired_at = state.term, mark.index
+        comparison.has_restarted = False
 
 
 def adopt(state: State, mark: SnapshotMark) -> None:
@@ -29,7 +57,8 @@ def adopt(state: State, mark: SnapshotMark) -> None:
     if state.applying <= mark.index <= state.gate.durable and log.term_at(mark.index) == mark.term:
         log.compact(mark, 0)
         state.commit, state.applying = max(state.commit, mark.index), mark.index
-        state.needs_state, state.unsnapshotted_bytes = False, 0
+        state.unsnapshotted_bytes = 0
+        note_replaced(state, mark)
         state.out += Trim(mark, log.first, log.base_term), Restore(mark)
 
 

@@ -70,9 +70,9 @@ class Statistics:
     difference: Difference | None = None
     """How this server's state differs from that of others; None if no difference is known."""
     outvoted: tuple[NodeId, ...] = ()
-    """The other voters whose states were last seen to differ from that of the majority."""
-    awaits_comparison: bool = False
-    """This server differed from the majority before its restart, and was not compared since."""
+    """When leading: the followers that say that their states are wrong or missing."""
+    last_difference: Difference | None = None
+    """Like `difference`, but it stays after a repair."""
     awaits_agreement: bool = False
     """This server has not been seen to have the state of a majority since it started."""
     needs_state: bool = False
@@ -128,13 +128,9 @@ def statistics_of(state: State) -> Statistics:
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
         compared=state.comparison.agreed,
-        difference=state.comparison.difference,
-        awaits_comparison=state.comparison.was_outvoted and not state.comparison.decided,
+        difference=state.comparison.difference if state.outvoted else None,
+        last_difference=state.comparison.difference,
         awaits_agreement=state.comparison.is_required,
         needs_state=state.needs_state,
-        outvoted=tuple(
-            name
-            for name, disk in log.members.server_ids
-            if state.comparison.outvoted_peers.get(name) == disk
-        ),
+        outvoted=tuple(name for name, peer in state.peers.items() if peer.is_outvoted),
     )
