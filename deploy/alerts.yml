@@ -21,9 +21,9 @@ groups:
         annotations:
           summary: "{{ $labels.server }} cannot save a snapshot: free some space, or its log grows"
       - alert: StateDiffers
-        expr: quorum_state_differs > 0
+        expr: quorum_state_differs > 0 or delta(quorum_difference_last_index[15m]) > 0
         annotations:
-          summary: "{{ $labels.server }} has another state than other servers; its log has the entries"
+          summary: "{{ $labels.server }} has or had another state than other servers; its log has the entries"
       - alert: CertificateExpiresSoon
         expr: quorum_certificate_expiry_seconds < 30 * 86400
         annotations:

@@ -1,4 +1,6 @@
-"""A cluster of the real quorumkit 0.4.0 is upgraded server by server, under writes, and goes back.
+"""A cluster of the real quorumkit 0.4.0 is upgraded server by server, under writes.
+
+A registry then goes back. A class cannot, because its calls are numbered by then.
 
 Each server and client is a process of `application.py`. The old ones import the library as it was
 released, which is taken from the history of this repository.
@@ -8,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -187,7 +190,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
         print(f"--- {process.log.name}, {process.library}\n{process.log.read_text()[-3000:]}")
 
 
-def test_a_cluster_of_the_previous_release_is_upgraded_and_goes_back(cluster, old):
+def test_a_cluster_of_the_previous_release_is_upgraded(cluster, old):
     """No acknowledged write is lost or doubled, and old and new clients work all the time."""
     for name in [*SERVERS, "old-client", *(["agent"] if cluster.kind == "registry" else [])]:
         cluster.start(name, old)
@@ -195,7 +198,8 @@ def test_a_cluster_of_the_previous_release_is_upgraded_and_goes_back(cluster, ol
     cluster.order(SERVERS, "become_ready")
 
     cluster.roll_out(NEW)
-    cluster.roll_out(old)
+    if cluster.kind == "registry":
+        cluster.roll_out(old)
 
     turns = sorted(cluster.events("held"), key=lambda turn: turn[1])
     for (token, _, last), (next_token, next_first, _) in pairwise(turns):
@@ -205,3 +209,11 @@ def test_a_cluster_of_the_previous_release_is_upgraded_and_goes_back(cluster, ol
         assert [[str(process.library / "quorum" / "__init__.py")]] == process.events("imported")
         lines = process.log.read_text().splitlines()
         assert [] == [line for line in lines if " ERROR " in line or " differs" in line]
+
+    if cluster.kind == "class":
+        for name, kill in zip(SERVERS, (False, True), strict=False):
+            cluster.stop(name, kill=kill)
+            cluster.start(name, old)
+            assert 0 != cluster.running[name].child.wait(PATIENCE_SECONDS)
+            advice = "install the newer release|quorumkit 0.5 or later"
+            assert re.search(advice, cluster.running[name].log.read_text())

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from quorum import Moment, Replicated
 from quorum.calls.batches import Batches, CallBatch, QueuedCall
 from quorum.machine.sessions import Sessions
 from quorum.remote.answers import Answers
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
+MOMENTS = "tests/quorum/replica/test_moments.py::test_"
 TESTS = "tests/quorum/calls/test_batches.py::test_"
 
 
@@ -40,14 +42,14 @@ def api_results_mixed_up(patch):
 
 @broken(Named(TESTS + "each_moment_is_unique[replica]"))
 def moment_shared(patch):
-    """Commands that take a `Moment` share an entry."""
-    patch.setattr("quorum.calls.batches.MOMENTS_MAX", 256)
+    """The calls of an entry all get its log index."""
+    patch.setattr(Replicated, "_next_moment", lambda _, index, stamp: Moment(index, stamp / 1000))
 
 
-@broken(Named(TESTS + "a_moment_is_unique_if_the_client_does_not_know_of_it"))
-def server_trusts_batch(patch):
-    """A server relies on the client to keep such commands apart."""
-    patch.setattr("quorum.remote.service.MOMENTS_MAX", 256)
+@broken(Named(MOMENTS + "numbers_grow_through_the_upgrade_a_snapshot_and_a_recovery"))
+def number_not_in_snapshots(patch):
+    """A restarted server gives out numbers again."""
+    patch.setattr("quorum.objects.replicated_object.with_number", lambda _, data: data)
 
 
 @broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))

@@ -116,3 +116,15 @@ def constructor_changes_stored_values(patch):
 def calls_before_the_migration(patch):
     """The only server answers from the unconverted state for half a second."""
     patch.setattr("quorum.calls.releases._migrates_alone", lambda *_: False)
+
+
+@broken(Named(EDITED + "test_a_server_at_rest_starts_with_an_edit_after_a_power_cut"))
+def record_never_synced(patch):
+    """A power cut loses the digest of the last calls."""
+    patch.setattr("quorum.trio.recorder.Recorder.keep_synced", _nothing)
+
+
+@broken(Named(EDITED + "test_a_busy_server_is_compared_right_after_its_start"))
+def no_comparison_ordered(patch):
+    """A restarted server waits for the next periodic comparison."""
+    patch.setattr("quorum.core.extensions.comparison._order_comparison", lambda *_: None)

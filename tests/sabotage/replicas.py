@@ -70,7 +70,7 @@ def equal_argument_accepted(patch):
 def outvoted_server_reads(patch):
     """A server answers linearizable reads from a state that the majority does not have."""
     patch.setattr(outvoted, "refuses_caller", lambda *_: False)
-    patch.setattr(outvoted, "refuses_peer", lambda *_: False)
+    patch.setattr(Raft, "is_outvoted", False)
     patch.setattr(outvoted, "withhold", lambda _: None)
 
 
@@ -81,9 +81,10 @@ def outvoted_server_finishes_its_reads(patch):
 
 
 @broken(Named(COMPARISON + "test_a_restart_does_not_let_an_outvoted_server_answer"))
-def leader_serves_an_outvoted_follower(patch):
-    """The leader relies on a follower to remember that it is outvoted."""
-    patch.setattr(outvoted, "refuses_peer", lambda *_: False)
+def finding_forgotten_in_a_restart(patch):
+    """An outvoted server answers again when it has restarted."""
+    start = comparison.start
+    patch.setattr(comparison, "start", lambda state, code, _: start(state, code, None))
 
 
 @broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))
@@ -98,11 +99,10 @@ def outvoted_leader_sends_its_state(patch):
     patch.setattr(outvoted, "withhold", lambda _: None)
 
 
-@broken(Named(COMPARISON + "test_without_a_majority_all_report_and_go_on"))
-def difference_stops_a_majority(patch):
-    """A server counts itself as outvoted by any other state."""
-    differ = comparison._differ
-    patch.setattr(comparison, "_differ", lambda *given, **_: differ(*given, outvoted=True))
+@broken(Named(COMPARISON + "test_an_outvoted_leader_hands_over"))
+def leader_always_right(patch):
+    """One damaged leader overwrites two good copies."""
+    patch.setattr(comparison, "_right_state", lambda state, states, _: states.get(state.leader))
 
 
 @broken(Named(COMPARISON + "test_restarts_and_snapshots_raise_no_alarm"))

@@ -101,7 +101,6 @@ def _encode_if_known(
 
 
 async def encode_call(
-    server: Server,
     machine: Replicated[Any],
     read_barrier: Callable[[], Awaitable[object]],
     *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]],

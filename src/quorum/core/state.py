@@ -108,8 +108,9 @@ class Difference:
     """Always True, because the leader decides if no state has a majority."""
 
     def __str__(self) -> str:
+        names = ", ".join(self.others)
         return (
-            f"its state differs from that of the majority or the leader ({', '.join(self.others)}), "
+            f"its state differs from that of the majority or the leader ({names}), "
             f"since one of the entries {self.first} to {self.last}"
         )
 

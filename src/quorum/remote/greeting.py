@@ -18,10 +18,11 @@ async def ask_greeting(
     """Return a server's greeting, or the reason why there is none. The caller limits the time."""
     connection = ClientConnection(address, cluster, tls)
     try:
-        opening = (
-            open_stream(format_address(address)) if open_stream else trio.open_tcp_stream(*address)
-        )
-        async with await opening as stream:
+        if open_stream is not None:
+            stream = await open_stream(format_address(address))
+        else:
+            stream = await trio.open_tcp_stream(*address)
+        async with stream:
             while connection.greeting is None:
                 await stream.send_all(connection.take_output())
                 connection.receive(bytes(await stream.receive_some()))

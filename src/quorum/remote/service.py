@@ -280,7 +280,7 @@ class Service:
         machine = self._machine
         if len(calls) == 1:
             server, only = self._server, self._command(calls[0])
-            return await encode_call(server, machine, server.read_barrier, *only)
+            return await encode_call(machine, server.read_barrier, *only)
         room = machine.call_bytes_max - len(calls) * CALL_OVERHEAD_BYTES
         encoded = [GAP] * len(calls)
         for position, call in enumerate(calls):

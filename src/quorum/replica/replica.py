@@ -347,7 +347,7 @@ class LocalClient:
             return self._propose(header + join_calls(batch.requests()))
 
         if type(first.request) is not bytes:
-            first.request = await encode_call(self.server, self.machine, catch_up, *first.request)
+            first.request = await encode_call(self.machine, catch_up, *first.request)
         answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
         batch.settle(answer if len(batch.calls) > 1 else [answer])
 
@@ -458,7 +458,7 @@ async def _expire(part: Replica[Expiring]) -> None:
     """Run the expiry timer of one part of the replicated object."""
     await expire_while_leading(
         part.server,
-        next_expiry=lambda: part._state.next_expiry(),  # noqa: SLF001 - `peek` may refuse
+        next_expiry=lambda: part._state.next_expiry(),  # noqa: SLF001, PLW0108 - `peek` may refuse
         tick=lambda: part.do(Expiring.tick),
     )
 

@@ -33,6 +33,12 @@ async def load_accepted(storage: Storage) -> AppliedRecord | None:
         return None
 
 
+async def forget_accepted(storage: Storage) -> None:
+    """Delete the file, because a quiet cluster could repeat the very same finding."""
+    if directory := directory_of(storage):
+        await trio.Path(directory, ACCEPTED_FILE).unlink(missing_ok=True)
+
+
 def directory_of(storage: Storage) -> Path | None:
     """Return the data directory; None for a storage in memory, or on a simulated disk."""
     folder: Path | None = getattr(storage, "state_directory", None)

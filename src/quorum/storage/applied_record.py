@@ -1,7 +1,7 @@
 """The record of what a server has applied, with which it checks its replay after a crash. No I/O.
 
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
-    code       length u32 · CRC-32 u32 · JSON with the server ID, the code's identity and a difference
+    code       length u32 · CRC-32 u32 · JSON: the server ID, the code's identity, a difference
 
 The progress is overwritten before each answer, and synced a little later. So it survives a crash of
 the process, but a power cut may lose its end. The code is written and synced once for each start.

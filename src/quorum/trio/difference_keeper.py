@@ -20,7 +20,7 @@ from quorum.core.state import Difference
 from quorum.log import log_event
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.storage import KeepsAppliedRecord, StoredSnapshot
-from quorum.storage.acceptance import directory_of, load_accepted
+from quorum.storage.acceptance import directory_of, forget_accepted, load_accepted
 from quorum.storage.applied_record import pack_progress, pack_record
 from quorum.storage.memory_storage import MemorySnapshot
 from quorum.trio.backup_file import write_backup
@@ -62,6 +62,7 @@ async def _await_operator(loop: Loop, difference: Difference) -> None:
     while True:
         accepted = await load_accepted(loop.storage)
         if accepted is not None and accepted.difference == difference:
+            await forget_accepted(loop.storage)
             loop.inbox.put(StateAccepted())
             return
         await trio.sleep(POLL_SECONDS)

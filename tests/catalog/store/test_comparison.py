@@ -68,7 +68,7 @@ FEATURE = Feature("notes", [NOTES], [Put], [Text])
 async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
     autojump_clock, monkeypatch, caplog, length
 ):
-    """Not even a stale read or a subscriber gets its state."""
+    """Not even a stale read or a subscriber gets its state. The rest of the rollout repairs it."""
     monkeypatch.setattr(Cluster, "compare", lambda _: None)
     async with open_cluster(FEATURE) as cluster:
         await cluster.crash("s1")
@@ -87,6 +87,13 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
             assert "y" == await odd.read(Text("b"), consistency=consistency)
         async with odd.subscribe(NOTES, "key", "b") as copy:
             assert (Note("b", "y"),) == await anext(copy)
+
+        for name in ("s2", "s3"):
+            await cluster.stop(name)
+            await cluster.start(name, evolve(FEATURE, commands=[Shout]))
+            await trio.sleep(10)
+        assert await odd.is_ready()
+        assert "y" == await odd.read(Text("b"), consistency=Consistency.STALE)
 
 
 @pytest.mark.long

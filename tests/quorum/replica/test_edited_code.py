@@ -2,19 +2,34 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import pytest
 import trio
 from attrs import define, field, make_class
 
-from quorum import MachineFailed, Members, Replicated, Unavailable, command
+from quorum import (
+    JournalStorage,
+    MachineFailed,
+    Members,
+    MemoryStorage,
+    QuorumError,
+    Replicated,
+    StateDiffers,
+    Unavailable,
+    command,
+)
+from quorum.batteries import Counter
+from quorum.cli.app import main
 from quorum.health import NOT_COMPARED, check
+from quorum.metrics import ServerCollector
 from quorum.testing import Cluster
+from quorum.trio.backup_file import open_backup
 from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.server import handing_over, simulate_crash
+from tests.quorum.trio.test_comparison import running, write
 
 NAMES = ["al", "eva", "bo"]
 
@@ -38,6 +53,7 @@ def release(*, letters=0, suffix="", unused=0):
     class Users:
         __release__ = f"{letters} {suffix} {unused}"  # all these releases have the same file
         names: list[str] = field(factory=list)
+        visits: Counter = field(factory=Counter)
 
         @command
         def add(self, name: str) -> None:
@@ -105,10 +121,14 @@ class Servers(Cluster[Any]):
 
 
 @asynccontextmanager
-async def written(voters, users=NAMES):
+async def written(voters, users=NAMES, directory=None):
     """Yield a cluster of the old release at the moment at which its last write is acknowledged."""
     async with trio.open_nursery() as nursery:
         servers = Servers(nursery, OLD, Members(voters=tuple(voters)))
+        if directory is not None:
+            servers.make_storage = lambda name: JournalStorage(
+                directory / name, node=name, cluster="users", members=servers.members, sync=False
+            )
         await servers.run(OLD)
         await servers.add((await servers.leader()).id, *users)
         yield servers
@@ -203,8 +223,9 @@ async def test_a_state_that_cannot_be_saved_says_how_to_go_on(autojump_clock, ca
         def add(self, name: str) -> None:
             self.names.append(len(name))
 
-        body = {"add": command(add), "__annotations__": {"names": annotation}}
-        return make_class("Users", {"names": field(factory=list)}, class_body=body)
+        body = {"add": command(add), "__annotations__": {"names": annotation, "visits": Counter}}
+        fields = {"names": field(factory=list), "visits": field(factory=Counter)}
+        return make_class("Users", fields, class_body=body)
 
     async with written("a", []) as servers:
         await servers.end(kill=False)
@@ -313,6 +334,41 @@ async def test_one_server_with_the_old_code_repairs_the_others(autojump_clock):
         assert [NAMES] * 3 == [await servers.names(name) for name in "abc"]
 
 
+async def test_a_server_at_rest_starts_with_an_edit_after_a_power_cut(autojump_clock, monkeypatch):
+    """Only what was synced is left. Calls of the library's parts need no proof, and no sync."""
+    synced = []
+
+    async def sync(storage):
+        synced.append(await storage.load_applied())
+
+    monkeypatch.setattr(MemoryStorage, "sync_applied", sync)
+    async with written("a") as servers:
+        await trio.sleep(1)
+        count = len(synced)
+        await servers.replicas["a"].part(lambda it: it.visits).do(Counter.add)
+        await trio.sleep(1)
+        assert 0 < count == len(synced)
+        await servers.end(kill=True)
+        await servers.storages["a"].save_applied(synced[-1])
+        await servers.run(HARMLESS)
+        assert NAMES == await servers.names("a")
+
+
+async def test_one_command_accepts_one_replay(tmp_path):
+    """The error names it. It does not cover the next edit."""
+    async with written("a", directory=tmp_path) as servers:
+        await servers.end(kill=True)
+        with pytest.raises(MachineFailed) as refusal:
+            await servers.run(CHECKED)
+        assert f"`quorum accept {tmp_path / 'a'}`" in str(refusal.value)
+        assert 0 == main(["accept", str(tmp_path / "a")])
+        await servers.run(CHECKED)
+        assert ["eva"] == await servers.names("a")
+        await servers.end(kill=True)
+        with pytest.raises(MachineFailed):
+            await servers.run(SUFFIXED)
+
+
 # What a restarted server shows.
 
 
@@ -354,3 +410,49 @@ async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, 
         await servers.run(OLD, "a")
         assert await servers.is_ready_soon("a")
         assert ["eva", "al"] == await servers.names("a")
+
+
+async def test_a_busy_server_is_compared_right_after_its_start(autojump_clock, monkeypatch):
+    """The periodic comparison is an hour away, as for a very large state."""
+    monkeypatch.setattr("quorum.trio.digest_taker.log2", lambda _: 12)
+    async with running() as (cluster, leader, (restarted, _)):
+        await write(cluster, leader, 1)
+        await cluster.stop(restarted)
+        await cluster.start(restarted)
+        await write(cluster, leader, 3)
+        assert await cluster.replicas[restarted].is_ready()
+
+
+@pytest.mark.long
+async def test_an_operator_chooses_a_state_when_the_right_one_is_lost(tmp_path, caplog):
+    """The other server has saved its own state before it takes that one, and reports the range."""
+
+    async def until(condition):
+        with trio.fail_after(120):
+            while not condition():  # noqa: ASYNC110 - there is no event
+                await trio.sleep(0.05)
+
+    async with written("abc", directory=tmp_path) as servers:
+        for name in "ab":
+            while not servers.servers["c"].is_leader:
+                with suppress(QuorumError):
+                    await (await servers.leader()).transfer_leadership("c")
+            await servers.names(name)
+            await servers.end(name, kill=False)
+            await servers.run(SUFFIXED, name)
+            await servers.add("c", f"for {name}")
+            await until(lambda name=name: name in servers.servers["c"].statistics().outvoted)
+        await servers.end("c", kill=True)
+        await until(lambda: "finds no server with the right state" in caplog.text)
+        with pytest.raises(StateDiffers, match="quorum accept"):
+            await servers.names("a")
+
+        assert 0 == main(["accept", str(tmp_path / "b")])
+        await until(lambda: check(servers.servers["a"].statistics()).ready)
+        assert [*NAMES, "for a", "for b!"] == await servers.names("a")
+        with open_backup(*(tmp_path / "a").glob("before-repair-*")) as (_, chunks):
+            assert b"for a!" in b"".join(chunks)
+        metrics = {
+            each.name: each.samples for each in ServerCollector(servers.servers["a"]).collect()
+        }
+        assert metrics["quorum_difference_last_index"][0].value > len(NAMES)

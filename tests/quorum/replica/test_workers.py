@@ -1,5 +1,7 @@
 """Workers with the same settings share one server. `test_docs_leader_election` uses uvicorn."""
 
+from functools import partial
+
 import pytest
 
 from benchmarks.cluster import free_ports
@@ -14,6 +16,7 @@ def test_a_worker_takes_the_server_over_when_the_first_one_ends(tmp_path):
     first = blocking.serve_and_connect(Counter(), timeout=60, **settings).open()
     with blocking.serve_and_connect(Counter(), timeout=60, **settings) as second:
         assert [1, 2] == [first.do(Counter.add), second.do(Counter.add)]
+        assert second.is_ready()
         first.close()
         assert 3 == second.do(Counter.add)
 
@@ -27,3 +30,15 @@ def test_the_server_of_workers_needs_a_fixed_port(tmp_path):
         blocking.serve_and_connect(
             Counter(), directory=tmp_path, name="a", members="a=[::1]:0"
         ).open()
+
+
+def test_a_worker_is_not_ready_while_its_own_server_is_not(tmp_path):
+    """That server waits to be added, and the worker's calls succeed through another machine."""
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    start = partial(blocking.serve_and_connect, members=f"ann={first}", timeout=60)
+    with (
+        start(Counter(), name="ann", directory=tmp_path / "ann") as ann,
+        start(Counter(), name="bob", directory=tmp_path / "bob", listen=second) as bob,
+    ):
+        assert 1 == bob.do(Counter.add)
+        assert (True, False) == (ann.is_ready(), bob.is_ready())

@@ -1,4 +1,4 @@
-"""Servers compare their states by default: a difference is reported, and stops no majority."""
+"""Servers compare their states by default: a difference is reported, and repaired."""
 
 from __future__ import annotations
 
@@ -181,6 +181,12 @@ async def write(cluster, name, seconds):
         await trio.sleep(0.1)
 
 
+@pytest.fixture
+def unrepaired(monkeypatch):
+    """Keep an outvoted server as it is, like one that has other code than the leader."""
+    monkeypatch.setattr("quorum.core.extensions.repair.ask_if_due", lambda *_: None)
+
+
 def differences(cluster):
     found = {name: server.statistics().difference for name, server in cluster.servers.items()}
     return {name: each for name, each in found.items() if each}
@@ -191,6 +197,7 @@ def warnings(caplog):
 
 
 @pytest.mark.parametrize("busy", [True, False])
+@pytest.mark.usefixtures("unrepaired")
 async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, caplog, busy):
     """It names a range that has the entry. The others go on, and it still votes."""
     async with running() as (cluster, leader, (victim, other)):
@@ -209,6 +216,10 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
         assert {"state_differs", "peer_differs"} == warnings(caplog)
         with pytest.raises(StateDiffers):
             await cluster.replicas[victim].read(lambda ledger: ledger.total)
+        with pytest.raises(StateDiffers):
+            cluster.replicas[victim].peek(lambda ledger: ledger.total)
+        with pytest.raises(StateDiffers):
+            await anext(cluster.replicas[victim].watch(lambda ledger: ledger.total))
         with pytest.raises(StateDiffers, match="Nothing was written") as refusal:
             await cluster.replicas[victim].do(Ledger.add)
         assert b"Unavailable" in pack_error(1, refusal.value), "so a client asks another server"
@@ -216,6 +227,7 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
         assert await cluster.replicas[leader].do(Ledger.add) < 1000
 
 
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_change_without_a_command_is_found_in_an_idle_cluster(autojump_clock):
     """The comparison writes nothing to the log."""
     async with running() as (cluster, leader, (victim, _)):
@@ -228,6 +240,7 @@ async def test_a_change_without_a_command_is_found_in_an_idle_cluster(autojump_c
         assert index == cluster.servers[leader].statistics().last_index
 
 
+@pytest.mark.usefixtures("unrepaired")
 async def test_an_outvoted_leader_hands_over(autojump_clock):
     """The majority decides, not the leader."""
     async with running() as (cluster, leader, (other, _)):
@@ -256,57 +269,56 @@ async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, mo
 
 
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
-async def test_without_a_majority_all_report_and_go_on(autojump_clock, names):
-    """Nothing shows which state is right, so none of them is ready."""
-    async with running(names=names) as (cluster, _, _):
+async def test_without_a_majority_all_take_the_leaders_state(autojump_clock, names):
+    """Nothing else shows which state is right."""
+    async with running(names=names) as (cluster, leader, _):
         for number, name in enumerate(names):
             cluster.machines[name].total = number if len(names) % 2 else number % 2
-        await trio.sleep(3)
+        await trio.sleep(6)
 
-        for name in names:
-            readiness = check(cluster.servers[name].statistics())
-            assert not readiness.ready
-            assert "differs" in readiness.difference
-            await cluster.replicas[name].do(Ledger.add)
+        for replica in cluster.replicas.values():
+            assert await replica.is_ready()
+            assert cluster.machines[leader].total == await replica.read(lambda it: it.total)
 
 
-async def test_two_of_three_that_differ_report_it_and_the_third_decides(autojump_clock):
-    """The third server is down at first."""
-    async with running() as (cluster, leader, (victim, absent)):
+async def test_the_leader_decides_while_the_third_server_is_down(autojump_clock):
+    """The range of entries is still known after the repair."""
+    async with running() as (cluster, _, (victim, absent)):
         await cluster.stop(absent)
         cluster.machines[victim].total += 1
+        await trio.sleep(8)
+        assert cluster.servers[victim].statistics().last_difference
+        assert 1 == await cluster.replicas[victim].do(Ledger.add)
+
+
+async def test_a_server_is_repaired_once_in_a_term(autojump_clock):
+    """A command that is not deterministic must not cause one snapshot after another."""
+    async with running(ComparedTotal) as (cluster, leader, (victim, other)):
+        for expected in (0, 5):
+            cluster.machines[victim].total = 5
+            await trio.sleep(10)
+            assert expected == cluster.machines[victim].total
+        await cluster.servers[leader].transfer_leadership(other)
         await trio.sleep(5)
-        assert [False, False] == [each.outvoted for each in differences(cluster).values()]
+        assert (0, {}) == (cluster.machines[victim].total, differences(cluster))
 
-        await cluster.start(absent)
+
+@pytest.mark.usefixtures("unrepaired")
+async def test_a_machine_of_bytes_remembers_that_it_is_outvoted(autojump_clock):
+    """It has no other use for the record."""
+    async with running(ComparedTotal) as (cluster, _, (victim, _)):
+        cluster.machines[victim].total = 5
         await trio.sleep(3)
-        assert [victim] == list(differences(cluster))
-        assert differences(cluster)[victim].outvoted
-        await cluster.replicas[leader].do(Ledger.add)
-
-
-async def test_an_empty_disk_repairs_a_server_and_a_restart_may_not(autojump_clock):
-    """Its own snapshot has the wrong state."""
-    async with running() as (cluster, leader, (victim, _)):
-        cluster.machines[victim].total += 1000
-        await write(cluster, leader, 1)
-        await cluster.servers[victim].take_snapshot()
+        found = differences(cluster)[victim]
         await cluster.stop(victim)
         await cluster.start(victim)
-        await trio.sleep(3)
-        assert [victim] == list(differences(cluster))
-
-        await cluster.stop(victim)
-        del cluster.storages[victim]
-        await cluster.start(victim)
-        await trio.sleep(5)
-        assert {} == differences(cluster)
-        assert 10 == await cluster.replicas[victim].read(lambda ledger: ledger.total)
+        assert found == differences(cluster)[victim]
 
 
 @pytest.mark.parametrize("pause", [0, 10])
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, pause):
-    """The others remember the finding until the next comparison."""
+    """It has recorded the finding."""
     async with running() as (cluster, leader, (victim, _)):
         cluster.machines[victim].total += 1000
         await write(cluster, leader, 3)
@@ -320,37 +332,27 @@ async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, 
                 await call(cluster.replicas[victim])
 
 
-@pytest.mark.parametrize("is_repaired", [False, True])
-async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(autojump_clock, is_repaired):
-    """It is not ready for a moment before the next comparison, either."""
+@pytest.mark.parametrize("kill", [False, True])
+async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(
+    autojump_clock, monkeypatch, unrepaired, kill
+):
+    """It takes the leader's state, although its own snapshot has the difference."""
     async with running() as (cluster, leader, (victim, _)):
         cluster.machines[victim].total += 1000
         await write(cluster, leader, 3)
-        if not is_repaired:
-            await cluster.servers[victim].take_snapshot()
-            simulate_crash(cluster.servers[victim])  # a clean stop would repair it
+        await cluster.servers[victim].take_snapshot()
+        if kill:
+            simulate_crash(cluster.servers[victim])
         await cluster.stop(victim)
+        monkeypatch.undo()
         await cluster.start(victim)
-        seen = []
-        for _ in range(300):
-            seen.append(check(cluster.servers[victim].statistics()).ready)
-            await trio.sleep(0.01)
-        assert is_repaired == any(seen) == seen[-1]
+        with trio.fail_after(10):
+            while not await cluster.replicas[victim].is_ready():  # noqa: ASYNC110 - as a probe does
+                await trio.sleep(0.01)
+        assert 30 == cluster.replicas[victim].peek(lambda ledger: ledger.total)
 
 
-@pytest.mark.parametrize("has_snapshot", [False, True])
-async def test_a_restart_that_repairs_a_server_lets_it_answer(autojump_clock, has_snapshot):
-    """It takes the leader's state, even if its own snapshot has the difference."""
-    async with running() as (cluster, leader, (victim, _)):
-        cluster.machines[victim].total += 1000
-        await write(cluster, leader, 3)
-        if has_snapshot:
-            await cluster.servers[victim].take_snapshot()
-        await cluster.stop(victim)
-        await cluster.start(victim)
-        assert 30 == await cluster.replicas[victim].read(lambda ledger: ledger.total)
-
-
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_lock_at_an_outvoted_server_is_lost_and_waits_without_spinning(autojump_clock):
     """The virtual clock advances only while all tasks sleep."""
     async with running(Lock, names="abcde") as (cluster, _, (victim, without_session, *_)):
@@ -365,6 +367,7 @@ async def test_a_lock_at_an_outvoted_server_is_lost_and_waits_without_spinning(a
                     pytest.fail("an outvoted server has granted the lock")
 
 
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_server_whose_state_agrees_again_serves_again(autojump_clock):
     """A later command has overwritten the difference."""
     async with running() as (cluster, leader, (victim, _)):
@@ -394,6 +397,7 @@ async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
 
 @pytest.mark.parametrize("releases", [(Old, Old, New), (Old, New, New)])
 @pytest.mark.parametrize("writer", "ac")
+@pytest.mark.usefixtures("unrepaired")
 async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, writer):
     """Either may write. A real difference is still found."""
     machines = (release() for release in releases)
@@ -484,6 +488,7 @@ def test_warnings_that_a_call_has_made_errors_are_among_the_settings(monkeypatch
 
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
 @pytest.mark.parametrize("kind", [Total, ComparedTotal])
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_machine_of_bytes_is_compared_if_it_asks(autojump_clock, kind, wrap):
     """Its snapshots may differ for equal states."""
     async with running(lambda: wrap(kind())) as (cluster, _, (victim, _)):
@@ -501,6 +506,7 @@ async def test_a_digest_that_fails_stops_no_server(autojump_clock, caplog):
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("unrepaired")
 async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock, monkeypatch):
     """Here each seems to take 0.1 s, and a difference is still found."""
     ticks, times = count(), {}
@@ -535,6 +541,7 @@ async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_cloc
 
 @pytest.mark.long
 @pytest.mark.parametrize("fork", [True, False])
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_large_state_is_compared_outside_the_event_loop(fork):
     """This uses the real clock, because a child process or a thread does the work."""
     large = lambda: Ledger(padding=list(range(2 * INLINE_VALUES_MAX)))

@@ -112,6 +112,8 @@ def edited(acknowledged: Iterable[int]) -> Release:
 
     @define
     class EditedShop(Shop):
+        __release__ = str(sorted(refused))  # all these releases have the same file
+
         @command
         def add(self, order: Order) -> list[int]:
             if order.number in refused:

@@ -72,7 +72,7 @@ def on_digested(state: State, event: Digested) -> None:
 def exchange_if_due(state: State) -> None:
     """On the leader: send the digests of the jury to the followers, who answer with theirs."""
     comparison, timeout = state.comparison, state.config.election_timeout
-    if not comparison.own or state.now < comparison.next_exchange:
+    if not (comparison.own or comparison.code) or state.now < comparison.next_exchange:
         return
     comparison.next_exchange = state.now + timeout
     comparison.others = {
@@ -87,7 +87,11 @@ def exchange_if_due(state: State) -> None:
     _order_comparison(state, ours.wanted)
     if state.outvoted:
         _hand_over(state)
-    elif state.peers and not any(map(state.log.members.is_voter, comparison.others)):
+    elif (
+        comparison.own
+        and state.peers
+        and not any(map(state.log.members.is_voter, comparison.others))
+    ):
         _compare_states(state, max(comparison.own), {})  # we are the whole jury
 
 
@@ -136,7 +140,8 @@ def _on_follower_row(state: State, row: ServerDigests, *, is_outvoted: bool) -> 
 def _order_comparison(state: State, wanted: Index) -> None:
     """On the leader: append a `COMPARE`, unless this term has one at this index or a later one."""
     comparison = state.comparison
-    if wanted and comparison.ordered < (state.term, wanted) and not state.is_handing_over:
+    may_append = not (state.founding or state.is_handing_over)
+    if wanted and may_append and comparison.ordered < (state.term, wanted):
         comparison.ordered = state.term, state.append(Kind.NOOP, (COMPARE,))
 
 

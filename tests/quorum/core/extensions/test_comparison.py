@@ -35,12 +35,11 @@ def test_the_range_begins_after_the_last_agreement(make_group):
     assert expected == compare(group, 30, "xxxyy")
 
 
-def test_only_a_minority_is_ever_outvoted(make_group):
-    """A second server that differs later has no majority against it."""
+def test_an_outvoted_server_has_no_say(make_group):
+    """Two servers with the same edit cannot outvote the leader, one after the other."""
     group = elected(make_group, "abc")
     compare(group, 10, "xxy")
-    found = compare(group, 20, "xzy")
-    assert ["c"] == [name for name, each in found.items() if each.outvoted]
+    assert ["b", "c"] == list(compare(group, 20, "xyy"))
 
 
 def test_only_digests_of_one_index_and_format_are_compared(make_group):

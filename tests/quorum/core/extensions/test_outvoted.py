@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorum.core.effects import Answer, Refusal, Refuse, Send
 from quorum.core.events import ReadRequested, Received
-from quorum.core.messages import Forward, ForwardReply, ReadIndex
+from quorum.core.messages import ReadIndex
 from tests.quorum.core.extensions.test_comparison import compare, elected
 
 
@@ -32,21 +32,3 @@ def test_a_read_that_began_before_the_finding_is_refused(make_group):
 
     assert [] == group.effects("c", Answer)
     assert [Refusal.DIFFERS] == [each.reason for each in group.effects("c", Refuse)]
-
-
-def test_the_leader_answers_a_forwarded_command_of_an_outvoted_follower_once(make_group):
-    """A duplicate of a command that was appended before the finding is not called refused."""
-    group = elected(make_group, "abc")
-    leader = group.nodes["a"]
-
-    def forward(context):
-        message = Forward(leader.statistics().term, context, (b"x",))
-        effects = group.step("a", Received("c", message, group.nodes["c"].identity))
-        sent = [each.message for each in effects if isinstance(each, Send)]
-        return [each.refusal for each in sent if isinstance(each, ForwardReply)]
-
-    assert [""] == forward(1)
-    compare(group, 10, "xxy")
-    leader._state.comparison.outvoted_peers = {"c": leader._state.peers["c"].server_id}
-
-    assert ([], ["NOT_LEADER"]) == (forward(1), forward(2))

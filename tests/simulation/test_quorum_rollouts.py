@@ -1,0 +1,14 @@
+"""Each rollout of an edited command ends in one state."""
+
+import pytest
+
+from tests.simulation.api.rollouts import KINDS, run
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2 * len(KINDS)))
+def test_a_rollout_ends_with_equal_and_ready_servers(seed):
+    """One that waits for readiness needs no operator."""
+    outcome = run(seed)
+    assert not (outcome.needed_operator and outcome.kind in ("waits", "harmless"))
+    assert not (outcome.contradicted and outcome.kind == "harmless")
