@@ -22,7 +22,7 @@ from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query, request_class
 from catalog.store.table import Table
-from quorum.machine.command_code import identity_of
+from quorum.machine.code_identity import identity_of
 
 if TYPE_CHECKING:
     from catalog.node.running import RunningNode

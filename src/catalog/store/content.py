@@ -24,7 +24,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import RowChange
 from catalog.store.topics import Group, Topic
 from catalog.store.watchers import Callback, Watchers
-from quorum.machine.command_code import identity_of
+from quorum.machine.code_identity import identity_of
 from quorum.objects.active_schema import ActiveSchema, Schemas
 from quorumkit.functions import is_deferred
 

@@ -17,7 +17,8 @@ from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import AppliedFormat
 from quorum import Entries, Sessions, StateMachine
-from quorum.machine.command_code import CommandCode, identity_of, is_own
+from quorum.machine.code_identity import identity_of, is_own
+from quorum.machine.command_code import CommandCode
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.state_machine import WithoutResult
 from quorum.objects.active_schema import ActiveSchema, release_of, stopped_by_data

@@ -493,7 +493,7 @@ class ServerDigests:
     """The settings of its interpreter, one in each line (see `quorum.machine.environment`)."""
     digests: tuple[Digest, ...]
     code: int = 0
-    """The identity of its code (see `quorum.machine.command_code`)."""
+    """The identity of its code (see `quorum.machine.code_identity`)."""
     wanted: Index = 0
     """If not 0, the server asks for a comparison at this entry or a later one."""
 

@@ -130,7 +130,7 @@ class Comparison:
     difference: Difference | None = None
     """The last finding. It stays after a repair; `State.outvoted` says whether it still holds."""
     code: int = 0
-    """The identity of our code; see `quorum.machine.command_code`."""
+    """The identity of our code; see `quorum.machine.code_identity`."""
     is_required: bool = False
     """True while this server is not ready, because no comparison since its start has shown that it
     has the state of the majority."""

@@ -29,7 +29,7 @@ from typing import (
 import cbor2
 
 from quorum.errors import AppliedWithoutResult, ConfigError
-from quorum.machine.command_code import note_import
+from quorum.machine.code_identity import note_import
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type

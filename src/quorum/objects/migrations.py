@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
-from quorum.machine.command_code import note_import
+from quorum.machine.code_identity import note_import
 from quorumkit.functions import is_deferred, signature_of
 
 F = TypeVar("F", bound=Callable[[Any], None])

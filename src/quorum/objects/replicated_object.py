@@ -41,7 +41,8 @@ import cbor2
 
 from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
-from quorum.machine.command_code import CommandCode, declared_release, identity_of, is_own
+from quorum.machine.code_identity import declared_release, identity_of, is_own
+from quorum.machine.command_code import CommandCode
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import VERSION_ENTRY, Failed, Results, StateMachine, WithoutResult

@@ -89,7 +89,7 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
             assert (Note("b", "y"),) == await anext(copy)
 
         for name in ("s2", "s3"):
-            await cluster.stop(name)
+            await cluster.crash(name)
             await cluster.start(name, evolve(FEATURE, commands=[Shout]))
             await trio.sleep(10)
         assert await odd.is_ready()

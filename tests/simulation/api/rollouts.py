@@ -25,6 +25,7 @@ from quorum.core.events import StateAccepted
 from quorum.health import check
 from quorum.testing import Cluster
 from quorum.trio.server import simulate_crash
+from quorumkit.simulation.scheduling import seeded, without_threads
 
 KINDS = ("blind", "waits", "kills", "rolls back", "loses a server", "five", "large", "harmless")
 """Only "waits" and "harmless" wait for readiness. They roll back if it does not come."""
@@ -171,6 +172,8 @@ def run(seed: int) -> Outcome:
     """Run one rollout, and raise `AssertionError` unless it ends in one state."""
     kind = KINDS[seed % len(KINDS)]
     with (
+        seeded(seed),
+        without_threads(),  # the simulated clock would run on while a thread restores a snapshot
         # A large state is compared every 2**6 seconds, and a small one every second.
         patch("quorum.trio.digest_taker.log2", lambda _: 6 if kind == "large" else 0),
         patch("quorum.trio.digest_taker.thread_time", lambda: 0.0),
