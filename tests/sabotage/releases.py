@@ -49,8 +49,8 @@ def call_encoded_before_replay(patch):
 def migration_repeated(patch):
     """Migrates again when an upgrade is repeated."""
 
-    def switch_version(machine, _present, version, index):
-        state_machine.switch_version(machine, 1, version, index)
+    def switch_version(machine, _present, version, *entry):
+        state_machine.switch_version(machine, 1, version, *entry)
 
     patch.setattr(applier, "switch_version", switch_version)
 

@@ -30,6 +30,8 @@ from quorum.core.events import SearchEnded as SearchEnded
 from quorum.core.events import SnapshotArrived as SnapshotArrived
 from quorum.core.events import SnapshotRequested as SnapshotRequested
 from quorum.core.events import SnapshotSent as SnapshotSent
+from quorum.core.events import StateAccepted as StateAccepted
+from quorum.core.events import StateBackedUp as StateBackedUp
 from quorum.core.events import StateDiscarded as StateDiscarded
 from quorum.core.events import Tag as Tag
 from quorum.core.events import Ticket as Ticket

@@ -91,7 +91,7 @@ class Reference:
                 self._count(result)
         elif entry.kinds[0] == Kind.VERSION:
             version = read_version(entry.payloads[0])
-            switch_version(self._machine, self._version, version, index)
+            switch_version(self._machine, self._version, version, index, entry.stamps[0])
             self._version = version
         self._results[index] = result
         with suppress(TypeError):  # a memoryview, for example, cannot be copied

@@ -77,6 +77,12 @@ from quorumkit.errors import first_error
 DURABLE_POLL_SECONDS = 0.01
 """Seconds between two checks whether the log has durably adopted the leader's snapshot."""
 
+ORDER_TIMEOUTS = 6
+"""Election timeouts for which a server that has caught up expects the leader to order a digest.
+
+A periodic one would only delay that. But a leader of 0.4 orders none.
+"""
+
 
 class Loop:
     """Connects one core to its storage, state machine and link. It is the link's `Receiver`."""
@@ -124,6 +130,7 @@ class Loop:
         self._idle = False
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._now = trio.lowlevel.current_clock().current_time
+        self._last_behind = self._now()
         self._last_leader: NodeId | None = None
         compact = partial(compact_log, core, self.applier, self.snapshots, config)
         self._writer = StorageWriter(storage, self._deliver, compact)
@@ -241,9 +248,15 @@ class Loop:
                 pending.expire(self._now())
 
     def _needs_digests(self) -> bool:
+        statistics = self.core.statistics()
+        if not statistics.caught_up:
+            self._last_behind = self._now()
+        patience = ORDER_TIMEOUTS * self.config.election_timeout
+        if statistics.awaits_agreement and self._now() < self._last_behind + patience:
+            return False
         if self.recorder is not None and self.recorder.needs_digest:
             return True
-        return len(self.core.statistics().members.everyone) > 1
+        return len(statistics.members.everyone) > 1
 
     async def _wait_durable(self, mark: SnapshotMark) -> None:
         """Wait until a restart would begin from this snapshot of the leader."""

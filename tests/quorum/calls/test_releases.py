@@ -42,7 +42,7 @@ from quorum.calls.releases import POLL_SECONDS
 from quorum.calls.retry import retry
 from quorum.machine import session_snapshot
 from quorum.objects.commands import command_of
-from quorum.objects.object_snapshot import plain_fields
+from quorum.objects.object_snapshot import _split_number, plain_fields
 from quorum.trio.server import simulate_crash
 from quorumkit.nursery import background_tasks
 
@@ -191,7 +191,11 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
         storage = cluster.storages[name]
         snapshot = await storage.open_snapshot((await storage.load()).mark)
         sessions, state = session_snapshot.unpack(await snapshot.read(0, snapshot.size))
-        return sessions, cbor2.loads(state)["schema"], cbor2.dumps(plain_fields(state))
+        return (
+            sessions,
+            cbor2.loads(_split_number(state)[1])["schema"],
+            cbor2.dumps(plain_fields(state)),
+        )
 
     assert await stored("bob") == await stored("ann")
 
