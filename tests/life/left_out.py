@@ -4,8 +4,8 @@ Each life that passes prints those of its kind. A repair adds its situation, and
 """
 
 _EDITED_RESULT = (
-    "An edit that changes what a command does, and a crash during a rollout. Servers can end with "
-    "different states or refuse to start, so `roll_out` only adds to the program."
+    "An edit that changes what a command does, and a crash during a rollout. It may contradict "
+    "answers, so only `tests.simulation.api.rollouts` has it."
 )
 
 LEFT_OUT = {
