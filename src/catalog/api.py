@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import cached_property
+from pathlib import Path
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
 
@@ -548,6 +549,8 @@ async def connect(
     *,
     cluster: str | None = None,
     hold: float = HOLD_SECONDS,
+    secret: str | None = None,
+    secret_file: str | Path | None = None,
     trust: Trust | None = None,
     token: str = "",
     wait: bool = False,
@@ -558,6 +561,13 @@ async def connect(
     `Catalog`.
     """
     async with connect_node(
-        address, cluster=cluster, hold=hold, trust=trust, token=token, wait=wait
+        address,
+        cluster=cluster,
+        hold=hold,
+        secret=secret,
+        secret_file=secret_file,
+        trust=trust,
+        token=token,
+        wait=wait,
     ) as registry:
         yield Client(registry)

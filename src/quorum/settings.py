@@ -3,6 +3,7 @@
     name = "n1"
     cluster = "shop"
     directory = "/var/lib/shop"
+    secret_file = "/etc/shop/site.key"
 
     [members]                   # the first members of the cluster
     n1 = "10.0.0.1:8300"
@@ -12,7 +13,7 @@
     [raft]                      # fields of `Config`
     heartbeat = 0.05
 
-    [tls]                       # fields of `Tls`
+    [tls]                       # fields of `Tls`, instead of a secret
     certificate = "/etc/shop/n1.pem"
     key = "/etc/shop/n1.key"
     authority = "/etc/shop/ca.pem"
@@ -23,18 +24,30 @@ all servers can have the same file, and differ in one variable. Arguments replac
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+from collections.abc import Iterable, Mapping
+from logging import WARNING
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from attrs import Attribute, field, frozen
+from attrs.converters import to_bool
 
 from quorum.config import Config
 from quorum.core.messages import Members, NodeId, check_name
 from quorum.errors import ConfigError
+from quorum.log import log_event
+from quorum.net.addresses import is_local
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls
+from quorum.remote.core.cluster import KnownCluster
+from quorum.remote.core.connection import Greeting
+from quorum.remote.greetings import greet_all
+from quorum.remote.joining import Joiner
+from quorum.storage.disk import RealDisk
+from quorum.storage.journal_files import stored_name
 from quorum.storage.journal_storage import JournalStorage
+from quorum.trio.server import Server
 from quorumkit.addresses import (
     WILDCARDS,
     Address,
@@ -45,6 +58,7 @@ from quorumkit.addresses import (
     parse_address,
 )
 from quorumkit.listeners import wildcard_host
+from quorumkit.secret import FILE_VARIABLE, VARIABLE
 from quorumkit.settings import make, read
 
 __all__ = ["Parts", "Settings", "load_settings"]
@@ -58,6 +72,11 @@ ONLY_ADDRESS: Final = "127.0.0.1:0"
 
 TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
 """The class for each table of the file."""
+
+SEARCH_SECONDS: Final = 3.0
+"""How long an empty server without a secret waits to hear that its cluster exists already."""
+
+_OPEN_PORT: Final = "any program that reaches it can read and change the data and the members"
 
 
 class Parts(TypedDict):
@@ -94,6 +113,23 @@ def _directory(value: str | Path) -> Path:
     return Path(value).expanduser()
 
 
+def _seeds(value: str | Iterable[str] | None) -> tuple[str, ...]:
+    if value is None or value == ():
+        return ()
+    if not (seeds := address_list(value)):  # as from an unset variable, which must found no cluster
+        raise ConfigError("join is empty, must be host:port of a server of the cluster")
+    for seed in seeds:
+        _parse_address(str(seed).rpartition("=")[2], "join")
+    return seeds
+
+
+def _insecure(value: str | int) -> bool:
+    try:
+        return to_bool(value or False)
+    except ValueError:
+        raise ConfigError(f"insecure is {value!r}, must be true or false, or 1 or 0") from None
+
+
 def _check_text(_: Settings, attribute: Attribute[str], value: object) -> None:
     if not isinstance(value, str) or not value:
         raise ConfigError(f"{attribute.name} is {value!r}, must be a text, and not empty")
@@ -119,6 +155,14 @@ class Settings:
     how the others reach a server: here it may mean loopback, an old address, or nothing yet."""
     raft: Config = field(factory=Config)
     tls: Tls | None = None
+    secret: str | None = field(default=None, repr=False)
+    """The output of `quorum secret`, which is used instead of `tls`."""
+    secret_file: str | Path | None = None
+    """A file with the secret."""
+    insecure: bool = field(default=False, converter=_insecure)
+    """Allows a port outside loopback without a secret or `tls`."""
+    join: tuple[str, ...] = field(default=(), converter=_seeds)
+    """Servers (`host:port`) of the cluster to which this one adds itself. It then founds none."""
 
     @listen.default
     def _usual_listen(self) -> str:
@@ -152,7 +196,7 @@ class Settings:
             self.directory,
             node=self.name,
             cluster=self.cluster,
-            members=founders if self.name in self.members else None,
+            members=founders if self.name in self.members and not self.join else None,
         )
         links = TcpLinks(
             self.name,
@@ -161,9 +205,46 @@ class Settings:
             addresses=self.members,
             config=self.raft,
             tls=self.tls,
+            secret=self.secret,
+            secret_file=self.secret_file,
             await_founders=await_founders,
         )
         return Parts(storage=storage, links=links, config=self.raft)
+
+    async def join_cluster(self, server: Server, links: TcpLinks) -> None:
+        """Carry out `join`, if it is set. Run this in the background for as long as the server."""
+        await Joiner(server, links, self.join).run()
+
+    async def check_protection(self) -> None:
+        """Raise `ConfigError` if a new cluster would be open to strangers; warn of an old one."""
+        is_protected = any(each is not None for each in (self.tls, self.secret, self.secret_file))
+        if is_protected or self.insecure or is_local(parse_address(self.listen)):
+            return
+        if await self._may_be_new_cluster():
+            raise ConfigError(
+                f"this server has not started, because {self.listen} is outside loopback, and "
+                f"{_OPEN_PORT}. Make one secret with `quorum secret > site.key`, and give it to "
+                f"all servers and clients: `--secret-file site.key`, `secret_file='site.key'` or "
+                f"QUORUM_SECRET_FILE=site.key. If you trust the whole network, or the cluster "
+                f"already runs without a secret, use `--insecure`, `insecure=True` or "
+                f"QUORUM_INSECURE=1"
+            )
+        text = (
+            f"%(server)s listens on %(address)s without a secret or TLS, so {_OPEN_PORT}. See "
+            f"`quorum secret --help`, or set QUORUM_INSECURE=1 if you trust the whole network"
+        )
+        log_event(WARNING, "open_port", text, server=self.name, address=self.listen)
+
+    async def _may_be_new_cluster(self) -> bool:
+        """Ask the other servers too, because one of an old cluster may have lost its disk."""
+        if any(self.directory.glob("journal-*")):
+            return False
+        others = [*self.join, *(at for name, at in self.members.items() if name != self.name)]
+        if not others:
+            return self.name in self.members  # otherwise it waits until a cluster adds it
+        cluster = KnownCluster(others)
+        answers = (await greet_all(cluster.names, cluster, None, SEARCH_SECONDS)).values()
+        return not any(isinstance(each, Greeting) and each.members.cluster_id for each in answers)
 
 
 def load_settings(
@@ -173,7 +254,7 @@ def load_settings(
 
     Whether a server founds a cluster does not depend on where its settings come from. It does so if
     it is one of the `members`, or alone if it has neither members nor a name. Any other server
-    waits until it is added.
+    waits until it is added. A server with `join` never founds one, and adds itself.
 
     Raises:
         ConfigError: a setting is missing, unknown, or is invalid. The text names the sources,
@@ -183,6 +264,7 @@ def load_settings(
     found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
     if isinstance(given.get("raft"), Config):  # it replaces the table, which may hold a mistake
         make(Config, found.get("raft", {}), f"{source}: raft", error=ConfigError)
+    found |= _secret_settings(given)
     for name, value in given.items():
         if isinstance(value, dict) and name in TABLES:
             found[name] = found.get(name, {}) | value
@@ -192,18 +274,46 @@ def load_settings(
         if name in found and not isinstance(found[name], kind):
             found[name] = make(kind, found[name], f"{source}: {name}", error=ConfigError)
     found.setdefault("cluster", default_cluster)
-    if "name" not in found and "members" not in found:
+    if "name" not in found and "members" not in found and "join" not in found:
         found |= {"name": ONLY_NAME, "members": {ONLY_NAME: found.get("listen", ONLY_ADDRESS)}}
     for name, address in parse_members(found.get("members", {})).items():
         if address == found.get("listen"):
             found.setdefault("name", name)
-    for name in ("directory", "name") if "listen" in found else ("directory", "members", "name"):
+    if "join" in found and "name" not in found and "directory" in found:
+        found["name"] = _name_of_joiner(_directory(found["directory"]), found.get("listen"))
+    needs_no_members = "listen" in found or "join" in found
+    for name in ("directory", "name") if needs_no_members else ("directory", "members", "name"):
         if name not in found:
             raise ConfigError(
                 f"{name} is missing: give it as an argument, or set {PREFIX}{name.upper()}"
             )
     settings: Settings = make(Settings, found, f"the arguments, {source}", error=ConfigError)
     return settings
+
+
+def _secret_settings(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return both forms of the secret from one source, so that either replaces the other one."""
+    arguments = given.get("secret"), given.get("secret_file")
+    variables = os.environ.get(VARIABLE), os.environ.get(FILE_VARIABLE)
+    for secret, file in (arguments, variables):
+        if secret is not None or file is not None:
+            return {"secret": secret, "secret_file": file}
+    return {}
+
+
+def _name_of_joiner(directory: Path, listen: str | None) -> NodeId:
+    """Name a server after its first address, so that it is the same member with an empty disk."""
+    if listen is None:
+        raise ConfigError("listen is missing: give a server with `join` its own host:port")
+    if name := stored_name(RealDisk(), directory):
+        return name
+    host, port = _parse_address(listen, "listen")
+    if host in WILDCARDS or not port:
+        raise ConfigError(
+            f"name is missing, and {listen} does not tell this server from others: give it a name, "
+            f"or listen on the address at which the others reach it"
+        )
+    return listen
 
 
 def _check_addresses(members: Mapping[NodeId, str]) -> None:

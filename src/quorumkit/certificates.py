@@ -13,12 +13,13 @@ from datetime import UTC, datetime
 from math import inf
 from os import PathLike
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 import trio
 from attrs import frozen
 
 from quorumkit.durable_files import fixed_path
+from quorumkit.secret import HOW_TO_GIVE
 
 FilePath: TypeAlias = str | PathLike[str]
 
@@ -37,6 +38,35 @@ WARNING_SECONDS = 30 * DAY_SECONDS
 LOOK_SECONDS = 5.0
 EXPIRY_METRIC = "certificate_expiry_seconds"
 EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
+
+OTHER_SECRET = f"it has another secret: give both ends the same one ({HOW_TO_GIVE})"
+SECRET_HINT = f"check that both ends have the same secret ({HOW_TO_GIVE})"
+
+
+class Contexts(Protocol):
+    """The source of TLS contexts: certificate files, or a secret."""
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for connections that this program makes."""
+
+    def server_context(self) -> ssl.SSLContext:
+        """Return the context for connections that this program accepts."""
+
+
+class SecretContext(ssl.SSLContext):
+    """A context that trusts only the holders of a secret."""
+
+
+def uses_secret(connection: trio.SSLStream[Any] | ssl.SSLObject) -> bool:
+    """Return whether the other end must hold the secret, which entitles it to any name and role."""
+    return isinstance(connection.context, SecretContext)
+
+
+def secret_contexts(secret: str) -> Contexts:
+    """Return the contexts for a result of `read_secret`."""
+    from quorumkit.secret_keys import SecretCertificates  # noqa: PLC0415 - it needs an extra
+
+    return SecretCertificates(secret)
 
 
 @frozen
@@ -262,6 +292,11 @@ async def shake_hands(stream: trio.SSLStream[Any], failure: type[Exception]) -> 
         await stream.do_handshake()
     except trio.BrokenResourceError as error:
         cause = error.__cause__
+        if uses_secret(stream):
+            # The end that finds another secret hangs up, so the other end can only guess.
+            is_certain = isinstance(cause, ssl.SSLCertVerificationError)
+            guess = f"it broke the TLS handshake off; if this lasts, {SECRET_HINT}"
+            raise failure(OTHER_SECRET if is_certain else guess) from error
         if isinstance(cause, ssl.SSLCertVerificationError):
             what = f"its certificate is not accepted: {cause.verify_message}"
         elif isinstance(cause, ssl.SSLEOFError) or not isinstance(cause, ssl.SSLError):

@@ -64,10 +64,12 @@ def plain_host(host: str) -> str:
     return host.removeprefix(MAPPED) if "." in host else host
 
 
-def peer_host(stream: trio.SocketStream | trio.SSLStream[trio.SocketStream]) -> str:
-    """Return the address of the caller, if the connection is still open."""
+def peer_host(
+    stream: trio.SocketStream | trio.SSLStream[trio.SocketStream], default: str = "nowhere"
+) -> str:
+    """Return the address of the other end, or `default` if the connection has broken."""
     raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
     try:
         return plain_host(str(raw.socket.getpeername()[0]))
     except OSError:
-        return "nowhere"
+        return default

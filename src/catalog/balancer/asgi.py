@@ -61,6 +61,7 @@ class Registered:
             as the application's event loop runs.
         agent: `host:port` of this machine's agent. This and the next two arguments have the same
             defaults as those of `Balancers`.
+        secret: the cluster's secret; by default `$QUORUM_SECRET`, or that in `$QUORUM_SECRET_FILE`.
         trust: the certificates for TLS to the agent.
         token: an access token.
         drain: the seconds after SIGTERM and the deregistration for which the server still accepts
@@ -77,6 +78,7 @@ class Registered:
         service: catalog.Service,
         *,
         agent: str | None = None,
+        secret: str | None = None,
         trust: catalog.Trust | None = None,
         token: str | None = None,
         drain: float = 1.0,
@@ -95,7 +97,7 @@ class Registered:
             service = evolve(service, checks=[*service.checks, check])
         self.app: Application = app
         self.service = service
-        self._access = AgentAccess(agent, trust, token)
+        self._access = AgentAccess(agent, trust, token, secret)
         self._drain = drain
         self._expects_lifespan = True
         self._registration: _Registration | None = None

@@ -63,8 +63,15 @@ def _trust(trust: catalog.Trust | None) -> catalog.Trust | None:
 class AgentAccess:
     """The arguments for `catalog.connect`, with the variables of the command line as defaults."""
 
-    def __init__(self, address: str | None, trust: catalog.Trust | None, token: str | None) -> None:
+    def __init__(
+        self,
+        address: str | None,
+        trust: catalog.Trust | None,
+        token: str | None,
+        secret: str | None = None,
+    ) -> None:
         self.address, self.trust = _agent(address), _trust(trust)
+        self._secret = secret
         self._identity = ClusterIdentity()
         """Keeps all clients, one after the other, with the same cluster."""
         self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
@@ -90,7 +97,9 @@ class AgentAccess:
 
         async def connected() -> None:
             token = self._current_token()
-            async with catalog.connect_node(self.address, trust=self.trust, token=token) as node:
+            async with catalog.connect_node(
+                self.address, secret=self._secret, trust=self.trust, token=token
+            ) as node:
                 self._identity.check(node.identity.id)
                 self._identity.learn(node.identity.id)
                 node.identity.on_change = lambda: self._identity.learn(node.identity.id)

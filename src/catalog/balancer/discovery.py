@@ -73,6 +73,7 @@ class Balancers:
 
     Args:
         agent: `host:port` of an agent; by default `$CATALOG_AGENT`, else `127.0.0.1:8300`.
+        secret: the cluster's secret; by default `$QUORUM_SECRET`, or that in `$QUORUM_SECRET_FILE`.
         trust: the certificates for TLS to the agent; by default the files in `$CATALOG_TLS_CA`,
             `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
         token: an access token; by default that in `$CATALOG_TOKEN_FILE`, else `$CATALOG_TOKEN`.
@@ -91,13 +92,14 @@ class Balancers:
         self,
         agent: str | None = None,
         *,
+        secret: str | None = None,
         trust: catalog.Trust | None = None,
         token: str | None = None,
         config: BalancerConfig | None = None,
         services: Mapping[str, BalancerConfig] | None = None,
         follow: Callable[[Any, Balancer], object] | None = None,
     ) -> None:
-        self._access = AgentAccess(agent, trust, token)
+        self._access = AgentAccess(agent, trust, token, secret)
         self._config = config or BalancerConfig()
         self._configs = {name.lower(): one for name, one in (services or {}).items()}
         self._user_follow = None if follow is None else UserFollow(follow)

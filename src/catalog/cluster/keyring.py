@@ -97,6 +97,22 @@ class StoredKeyring(rumor.Keyring):
             ) from error
 
 
+class SecretKeyring(rumor.Keyring):
+    """The keys that a secret yields. They cannot be changed, because a restart would undo that."""
+
+    def __init__(self, secret: str, *, wan: bool) -> None:
+        from quorumkit.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+
+        self._derived = derive_keys(secret, "WAN gossip" if wan else "gossip")
+        super().__init__(*self._derived)
+
+    def install(self, key: bytes) -> None:
+        """Refuse any other key, so that no agent can begin to use one."""
+        if key not in self._derived:
+            raise rumor.ConfigError("the gossip keys come from the secret: replace that instead")
+        super().install(key)
+
+
 def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | None:
     """Return the keys of an agent, or those between data centres; `None`: gossip is not encrypted.
 
@@ -107,6 +123,8 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
     text = config.encrypt_wan if wan else config.encrypt
     encrypt = None if text is None else base64.b64decode(text)
     try:
+        if secret := config.read_secret():
+            return SecretKeyring(secret, wan=wan)
         if config.data_dir is None:
             return None if encrypt is None else rumor.Keyring(encrypt)
         name, remedy = FILE_WAN if wan else FILE, "restore it, or delete it"

@@ -16,7 +16,7 @@ from catalog.cluster.bootstrap_task import CALL_SECONDS
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
-from catalog.config.tls import AGENT_ROLES, Trust, role_name, server_role
+from catalog.config.tls import AGENT_ROLES, BaseTrust, SecretTrust, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
 from catalog.rpc.connections import Connections, open_connections
 from catalog.rpc.frames import MAGIC, Hello
@@ -56,7 +56,7 @@ class SocketNetwork:
     connections: Connections
     serving: Serving
     config: AgentConfig
-    trust: Trust | None
+    trust: BaseTrust | None
     gossip: rumor.Agent | None = None
     _gossip_began: float = 0.0
 
@@ -110,7 +110,7 @@ class SocketNetwork:
         config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
         listener.ready.set()
         tls = None
-        if trust is not None:
+        if isinstance(trust, Trust):
             clients = tuple(role_name(one, config.datacenter) for one in ("user", *AGENT_ROLES))
             role = server_role(config.datacenter)
             tls = ServersOnly(trust.cert, trust.key, trust.ca, clients, role=role)
@@ -121,6 +121,7 @@ class SocketNetwork:
             listener=listener,
             config=config.raft,
             tls=tls,
+            secret=trust.secret if isinstance(trust, SecretTrust) else None,
             bootstrap_wait=0,
         )
         # Accept Raft connections only once the cluster ID is known. A founder learns that ID by
@@ -136,7 +137,7 @@ class SocketNetwork:
 
 @asynccontextmanager
 async def open_network(
-    config: AgentConfig, trust: Trust | None, wan: str | None = None
+    config: AgentConfig, trust: BaseTrust | None, wan: str | None = None
 ) -> AsyncIterator[SocketNetwork]:
     """Open the port for this data centre and for users, or the one at `wan` for other servers."""
     for module in RAFT_MODULES if config.server else ():

@@ -23,10 +23,11 @@ from catalog.config import PORT, SERVERS_MAX
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
-from catalog.config.tls import Trust, role_name
+from catalog.config.tls import BaseTrust, SecretTrust, Trust, role_name
 from catalog.errors import ConfigError
 from catalog.limits import check_meta, check_name, frozen_mapping
 from quorumkit.addresses import WILDCARDS, address_list, is_srv_name
+from quorumkit.secret import read_secret
 from rumor.keyring import KEY_BYTES
 
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
@@ -186,9 +187,14 @@ class AgentConfig:
         default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
     )
     """Access control; it is disabled by default."""
+    secret: str | None = field(default=None, kw_only=True, repr=False)
+    """The output of `quorum secret`, the same for all agents and users. It replaces the TLS files
+    and the gossip keys, and each holder has all roles. Default: `QUORUM_SECRET`."""
+    secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """A file with the secret. Default: `QUORUM_SECRET_FILE`."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The certificate (PEM) of the authority that signs those of all agents and users. Set
-    `tls_ca`, `tls_cert` and `tls_key` together; without them there is no TLS."""
+    `tls_ca`, `tls_cert` and `tls_key` together; without them or a secret there is no TLS."""
     tls_cert: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The agent's certificate (PEM), with its name and role; `catalog tls create` makes it."""
     tls_key: Path | None = field(default=None, kw_only=True, converter=optional_path)
@@ -280,8 +286,20 @@ class AgentConfig:
         """The names that the agent's certificate must have: its own, and that of its role."""
         return self.name, role_name("server" if self.server else "client", self.datacenter)
 
-    def trust(self) -> Trust | None:
+    def read_secret(self) -> str | None:
+        """Return the secret from the settings or the variables, or raise `ConfigError`."""
+        has_files = self.tls_cert is not None
+        secret = read_secret(
+            self.secret, self.secret_file, has_certificates=has_files, error=ConfigError
+        )
+        if secret and (self.encrypt or self.encrypt_wan):
+            raise ConfigError("the secret also encrypts gossip: leave encrypt and encrypt_wan out")
+        return secret
+
+    def trust(self) -> BaseTrust | None:
         """Return the certificates for TLS; raise `ConfigError` if the files cannot be used."""
+        if secret := self.read_secret():
+            return SecretTrust(secret)
         if self.tls_ca is None or self.tls_cert is None or self.tls_key is None:
             return None
         trust = Trust(self.tls_ca, self.tls_cert, self.tls_key, names=self.certificate_names)

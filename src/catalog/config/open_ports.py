@@ -11,10 +11,15 @@ from catalog.config.agent import AgentConfig, is_loopback
 
 def agent_warnings(config: AgentConfig) -> Iterator[str]:
     """Yield the warnings about the ports for Raft, gossip and requests."""
+    if config.read_secret():
+        return
     ports = (("", config.bind, config.encrypt), ("_wan", config.bind_wan, config.encrypt_wan))
     for suffix, bind, key in ports:
         if config.tls_cert is None:
-            risk = "they can connect without a certificate: set tls_ca, tls_cert and tls_key"
+            risk = (
+                "they can connect without a certificate: set tls_ca, tls_cert and tls_key, or "
+                "just secret_file (see `quorum secret --help`)"
+            )
             yield from if_reachable(f"bind{suffix}", bind, risk)
         if key is None:
             risk = f"they can take part in gossip without a key: set encrypt{suffix}"

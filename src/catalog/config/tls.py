@@ -10,6 +10,7 @@ alternative names (dNSName or URI, no wildcards) states a role and a data centre
     user.dc1.catalog     may only send requests
 
 The certificate of an agent also has the agent's name, so no server can act as another one.
+A holder of the cluster's secret, which replaces these files, has all names and roles.
 
 Gossip uses datagrams, which TLS does not protect. It has encryption keys of its own (`encrypt`).
 """
@@ -27,7 +28,14 @@ import trio
 from attrs import field, frozen
 
 from catalog.errors import ConfigError, ProtocolError
-from quorumkit.certificates import Certificates, certificate_names, shake_hands
+from quorumkit.certificates import (
+    Certificates,
+    Contexts,
+    certificate_names,
+    secret_contexts,
+    shake_hands,
+    uses_secret,
+)
 
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of a TLS handshake (RFC 8446, 5.1)."""
@@ -50,8 +58,34 @@ def server_role(datacenter: str) -> str:
     return role_name("server", datacenter)
 
 
+class BaseTrust:
+    """The handshakes, which are the same with certificate files (`Trust`) and with a secret."""
+
+    certificates: Contexts
+
+    async def dial(self, stream: trio.SocketStream) -> SecureStream:
+        """Start TLS as the caller; raise `ProtocolError` unless the certificate is valid."""
+        secure = trio.SSLStream(stream, self.certificates.client_context(), https_compatible=True)
+        await shake_hands(secure, ProtocolError)
+        return secure
+
+    async def accept(self, stream: trio.SocketStream) -> SecureStream:
+        """Start TLS as the callee; raise `ProtocolError` unless the certificate is valid."""
+        context = self.certificates.server_context()
+        secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
+        await shake_hands(secure, ProtocolError)
+        return secure
+
+
+class SecretTrust(BaseTrust):
+    """TLS among the holders of a secret."""
+
+    def __init__(self, secret: str) -> None:
+        self.secret, self.certificates = secret, secret_contexts(secret)
+
+
 @frozen
-class Trust:
+class Trust(BaseTrust):
     """The certificate files (PEM) of an agent or a user.
 
     Certificates are checked when connections are made, so an expired one ends no open connection.
@@ -81,19 +115,6 @@ class Trust:
                 f"TLS cannot be used with tls_ca {self.ca}, tls_cert {self.cert} and tls_key "
                 f"{self.key}: {error}; check that the files are readable and belong together"
             ) from error
-
-    async def dial(self, stream: trio.SocketStream) -> SecureStream:
-        """Start TLS as the caller; raise `ProtocolError` unless the certificate is valid."""
-        secure = trio.SSLStream(stream, self.certificates.client_context(), https_compatible=True)
-        await shake_hands(secure, ProtocolError)
-        return secure
-
-    async def accept(self, stream: trio.SocketStream) -> SecureStream:
-        """Start TLS as the callee; raise `ProtocolError` unless the certificate is valid."""
-        context = self.certificates.server_context()
-        secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
-        await shake_hands(secure, ProtocolError)
-        return secure
 
     def check_own(self) -> datetime:
         """Read the files of an agent, and return when its certificate expires.
@@ -127,9 +148,9 @@ async def begins_with_tls(stream: trio.SocketStream) -> bool:
 def check_names(stream: Stream, names: Iterable[str]) -> None:
     """Raise `ProtocolError` unless the other end's certificate has all of these names.
 
-    Without TLS there is nothing to check.
+    Only certificate files are checked.
     """
-    if not isinstance(stream, trio.SSLStream):
+    if not isinstance(stream, trio.SSLStream) or uses_secret(stream):
         return
     present = certificate_names(stream)
     for missing in (name for name in names if name not in present):
@@ -141,9 +162,9 @@ def check_names(stream: Stream, names: Iterable[str]) -> None:
 def check_role(stream: Stream, roles: tuple[str, ...], datacenter: str = "") -> None:
     """Raise `ProtocolError` unless the other end's certificate has one of these roles.
 
-    Without a `datacenter` any one is accepted. Without TLS there is nothing to check.
+    Without a `datacenter` any one is accepted. Only certificate files are checked.
     """
-    if not isinstance(stream, trio.SSLStream):
+    if not isinstance(stream, trio.SSLStream) or uses_secret(stream):
         return
     names = certificate_names(stream)
     found = filter(None, map(ROLE_NAME.fullmatch, names))

@@ -15,6 +15,7 @@ from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.node_id import with_node_id
 from catalog.config.open_ports import agent_warnings
+from catalog.config.tls import Trust
 from catalog.log import log_event
 from catalog.node.compose import compose
 from catalog.node.feature import Feature
@@ -69,7 +70,7 @@ async def open_node(
             network,
             home,
             wan=wan,
-            trust=trust,
+            trust=trust if isinstance(trust, Trust) else None,
             discover=discover,
             reload=reload,
             wall_clock=time.time,

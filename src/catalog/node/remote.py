@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from logging import DEBUG, WARNING
 from math import inf
+from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -21,7 +22,7 @@ import trio
 from catalog.cluster.leader_watch import LeaderWatch
 from catalog.cluster.requests import Info, MemberHealth, Members, Role
 from catalog.config.addresses import parse_address
-from catalog.config.tls import Trust
+from catalog.config.tls import SecretTrust, Trust
 from catalog.errors import CatalogError, ConfigError, NoServers, PermissionDenied
 from catalog.log import log_event
 from catalog.node.client import Registry
@@ -37,6 +38,7 @@ from catalog.store.writer import Writer
 from quorumkit.addresses import Address, address_list
 from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
 from quorumkit.nursery import background_tasks
+from quorumkit.secret import read_secret
 from quorumkit.system import require_trio
 
 T = TypeVar("T")
@@ -177,6 +179,8 @@ async def connect_node(
     *,
     cluster: str | None = None,
     hold: float = HOLD_SECONDS,
+    secret: str | None = None,
+    secret_file: str | Path | None = None,
     trust: Trust | None = None,
     token: str = "",
     wait: bool = False,
@@ -191,7 +195,9 @@ async def connect_node(
         cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
             the client stays with the cluster that it reaches first.
         hold: for how many seconds a request is tried while no agent can be reached.
-        trust: the certificates for TLS, if the agents use it.
+        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
+            `QUORUM_SECRET_FILE`.
+        trust: the certificates for TLS, if the agents use such files instead.
         token: the secret of an access token, if the agents use them; see docs/access-control.md.
         wait: try the first connection for `hold` seconds, too: the agent may still be starting.
             Without this, the first connection fails at once.
@@ -205,8 +211,10 @@ async def connect_node(
     addresses = [parse_address(one) for one in address_list(address)]
     if not addresses:
         raise ConfigError("there is no address to connect to: give host:port of an agent")
+    secret = read_secret(secret, secret_file, has_certificates=trust is not None, error=ConfigError)
+    tls = trust if secret is None else SecretTrust(secret)
     async with (
-        open_connections(cluster=cluster or "", name="", trust=trust) as connections,
+        open_connections(cluster=cluster or "", name="", trust=tls) as connections,
         background_tasks() as nursery,
     ):
         client = RemoteRegistry(connections, addresses, nursery, hold=hold, token=token)

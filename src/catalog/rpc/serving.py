@@ -19,7 +19,14 @@ from typing import Any, Protocol
 import trio
 from attrs import evolve
 
-from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
+from catalog.config.tls import (
+    AGENT_ROLES,
+    BaseTrust,
+    Stream,
+    begins_with_tls,
+    check_names,
+    check_role,
+)
 from catalog.errors import Overloaded, ProtocolError
 from catalog.log import log_event
 from catalog.rpc.channel import FAULTS, FrameStream
@@ -45,6 +52,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.rpc.workers import Workers
 from quorumkit.errors import first_error
 from quorumkit.listeners import peer_host
+from quorumkit.secret import HOW_TO_GIVE
 from quorumkit.system import keep_alive
 
 CONNECTIONS_MAX = 2048
@@ -63,7 +71,8 @@ CACHED_REQUESTS_MAX = 2048
 CACHED_BYTES_MAX = 128
 """Heartbeats and lookups repeat, so requests up to this size are decoded and validated once."""
 TLS_REQUIRED = (
-    "the agent requires TLS: give the command --config, or --tls-ca, --tls-cert and --tls-key; "
+    f"the agent requires TLS: give its secret ({HOW_TO_GIVE}). If it has certificate files, "
+    "give the command --config, or --tls-ca, --tls-cert and --tls-key; "
     "give connect(), Balancers or Registered trust=Trust(ca, cert, key)"
 )
 HELLO_BYTES_MAX = 1024
@@ -94,7 +103,7 @@ class Serving:
         name: str,
         datacenter: str = "",
         identity: ClusterIdentity | None = None,
-        trust: Trust | None = None,
+        trust: BaseTrust | None = None,
         claims: Callable[[Hello], Sequence[str]] | None = None,
         per_host_max: int = PER_HOST_MAX,
     ) -> None:
@@ -224,7 +233,9 @@ class Serving:
         by_tls = await begins_with_tls(raw)
         if self._trust is None:
             if by_tls:
-                raise ProtocolError("the caller uses TLS, this agent does not: set it up here")
+                raise ProtocolError(
+                    "the caller uses TLS, this agent does not: give it the secret, or certificates"
+                )
             return raw
         if not by_tls:
             channel = FrameStream(raw, frame_bytes_max=HELLO_BYTES_MAX)
@@ -232,7 +243,9 @@ class Serving:
                 raise _GaveUp
             channel.put(Failure(0, "bad-request", TLS_REQUIRED))
             await channel.flush()
-            raise ProtocolError("the caller does not use TLS, this agent does: set it up there")
+            raise ProtocolError(
+                "the caller does not use TLS, this agent does: give it the secret, or certificates"
+            )
         return await self._trust.accept(raw)
 
 

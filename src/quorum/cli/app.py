@@ -9,10 +9,22 @@ from contextlib import suppress
 from importlib.metadata import version
 from typing import Final
 
-from quorum.cli import backup, bench, inspect, jobs, members, recover, replace, serve, status
+from quorum.cli import (
+    backup,
+    bench,
+    inspect,
+    jobs,
+    members,
+    recover,
+    replace,
+    secret,
+    serve,
+    status,
+)
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
+    "secret": (secret, "print a new secret, which closes a cluster to strangers"),
     "bench": (bench, "measure the rate and the latency of a replicated class"),
     "status": (status, "show the members, the leader, their releases and their readiness"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),

@@ -9,11 +9,11 @@ The exit status is 0 on success, 1 if the request failed, and 2 for invalid argu
 from __future__ import annotations
 
 import sys
-from argparse import ArgumentParser, Namespace
+from argparse import SUPPRESS, ArgumentParser, Namespace
 
 import trio
 
-from quorum.cli.options import add_servers, tls_of
+from quorum.cli.options import add_secret_file, add_servers, tls_of
 from quorum.errors import QuorumError
 from quorum.remote.client import TIMEOUT, Status, connect
 
@@ -34,6 +34,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="action", required=True)
     for name, (arguments, text) in _ACTIONS.items():
         command = commands.add_parser(name, help=text)
+        add_secret_file(command, default=SUPPRESS)  # it may also follow the action
         for argument in arguments.split():
             command.add_argument(argument, type=int if argument == "version" else str)
 

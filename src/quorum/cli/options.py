@@ -1,4 +1,4 @@
-"""Arguments that several commands have: the servers, their TLS files, and a data directory."""
+"""Arguments that several commands have: the servers, their secret, and a data directory."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from os.path import isdir
 from pathlib import Path
 
 from quorum.errors import ConfigError
-from quorum.net.tls import Tls
+from quorum.net.tls import BaseTls, Tls, choose_tls
 from quorum.settings import PREFIX, TABLES
 from quorumkit.settings import make, read
 
@@ -15,6 +15,7 @@ from quorumkit.settings import make, read
 def add_servers(parser: ArgumentParser) -> None:
     """Declare the arguments that say how to reach a running cluster."""
     parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    add_secret_file(parser)
     parser.add_argument(
         "--tls",
         nargs=3,
@@ -23,13 +24,19 @@ def add_servers(parser: ArgumentParser) -> None:
     )
 
 
-def tls_of(options: Namespace) -> Tls | None:
-    """Return the files of `--tls`, or else those of the variables that a server reads too."""
-    if options.tls:
-        return Tls(*options.tls)
+def add_secret_file(parser: ArgumentParser, default: str | None = None) -> None:
+    """Declare `--secret-file`. The secret itself is no argument, which other users could see."""
+    text = "the file from `quorum secret`; by default QUORUM_SECRET_FILE, or QUORUM_SECRET"
+    parser.add_argument("--secret-file", metavar="FILE", default=default, help=text)
+
+
+def tls_of(options: Namespace) -> BaseTls | None:
+    """Return TLS as the options say, or else the variables that a server reads too."""
+    if options.tls or options.secret_file is not None:
+        return choose_tls(Tls(*options.tls) if options.tls else None, None, options.secret_file)
     found, _ = read(None, PREFIX, tables=TABLES, error=ConfigError)
     if "tls" not in found:
-        return None
+        return choose_tls(None, None, None)
     tls: Tls = make(Tls, found["tls"], f"{PREFIX}TLS_...", error=ConfigError)
     return tls
 

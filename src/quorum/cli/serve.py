@@ -4,13 +4,15 @@ A cluster of one server, for development. It has neither --name nor --members, a
 
     quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
 
-One of three servers. All of them get the same --members:
+Several machines share a secret. The first one founds the cluster, and each further one joins it:
 
-    quorum serve shop:Shop --data-dir /var/lib/shop --name ann --http 10.0.0.1:7080 \
-        --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
+    quorum secret > site.key
+    quorum serve shop:Shop --data-dir data --secret-file site.key --listen 10.0.0.1:7000
+    quorum serve shop:Shop --data-dir data --secret-file site.key --listen 10.0.0.2:7000 \
+        --join 10.0.0.1:7000
 
-The cluster is founded when all members run. A server with a --name that is not in --members, or
-without --members, waits until `quorum members ... add` adds it.
+Or give each its --name and the same --members. That cluster is founded when all members run. Any
+other server with a --name, and without --join, waits until `quorum members ... add` adds it.
 
 Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
 
@@ -28,6 +30,7 @@ from typing import Any
 
 import trio
 
+from quorum.cli.options import add_secret_file
 from quorum.errors import MachineFailed, QuorumError
 from quorum.loading import load_object
 from quorum.monitoring import serve_monitoring
@@ -62,7 +65,7 @@ async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] 
 
 def _settings(options: Namespace) -> dict[str, Any]:
     """Return the arguments of `serve`."""
-    names = "name", "cluster", "directory", "listen", "file"
+    names = "name", "cluster", "directory", "listen", "file", "join", "secret_file", "insecure"
     given = {name: getattr(options, name) for name in names}
     tls: dict[str, Any] = dict(zip(("certificate", "key", "authority"), options.tls, strict=False))
     if options.tls_clients:
@@ -85,6 +88,9 @@ def add_arguments(parser: ArgumentParser) -> None:
         metavar="NAME=HOST:PORT,...",
         help="the first members; never change the names",
     )
+    add("--join", action="append", metavar="HOST:PORT,...", help="add this server to their cluster")
+    add_secret_file(parser)
+    add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
     add("--cluster", help="the cluster's name; by default that of the class, in lower case")
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--tls", nargs=3, default=(), metavar=("CERT", "KEY", "CA"), help="PEM files")

@@ -15,8 +15,7 @@ from __future__ import annotations
 
 import sys
 from argparse import ArgumentParser, Namespace
-from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -24,15 +23,13 @@ from quorum.cli.options import add_servers, tls_of
 from quorum.core.extensions.redundancy import TWO_VOTERS
 from quorum.core.messages import Members, NodeId
 from quorum.errors import QuorumError, Unavailable
-from quorum.net.tls import Tls
 from quorum.remote.core.cluster import KnownCluster
-from quorum.remote.core.connection import ClientConnection, Greeting
-from quorumkit.addresses import Address, address_list, format_address
+from quorum.remote.core.connection import Greeting
+from quorum.remote.greetings import Answers, greet_all
+from quorumkit.addresses import address_list, format_address
 
 TIMEOUT: Final = 3.0
 
-Answers: TypeAlias = dict[Address, Greeting | str]
-"""The greeting of each server that was asked, or the reason why there is none."""
 
 _READY: Final = "ready"
 
@@ -80,7 +77,7 @@ async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
     """Ask the given servers for the members, and then all other members; return a row for each."""
     cluster = KnownCluster(address_list(options.servers))
     tls = tls_of(options)
-    answers = await _ask_all(cluster.names, cluster, tls, options.timeout)
+    answers = await greet_all(cluster.names, cluster, tls, options.timeout)
     greetings = [each for each in answers.values() if isinstance(each, Greeting)]
     if not greetings:
         raise Unavailable("; ".join(f"{format_address(at)}: {why}" for at, why in answers.items()))
@@ -88,36 +85,13 @@ async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
     if not members.everyone:
         raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
     cluster.learn(members)
-    answers |= await _ask_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
+    answers |= await greet_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
     return members, [_row(name, members, answers) for name in members.everyone]
 
 
 def _authority(greeting: Greeting) -> tuple[bool, bool]:
     """Prefer the members that a server with a leader names."""
     return greeting.leader is not None, bool(greeting.members.everyone)
-
-
-async def _ask_all(
-    addresses: Iterable[Address], cluster: KnownCluster, tls: Tls | None, seconds: float
-) -> Answers:
-    answers: Answers = dict.fromkeys(addresses, f"nothing came within {seconds:g} s")
-
-    async def ask(address: Address) -> None:
-        connection = ClientConnection(address, cluster, tls)
-        try:
-            async with await trio.open_tcp_stream(*address) as stream:
-                while connection.greeting is None:
-                    await stream.send_all(connection.take_output())
-                    connection.receive(bytes(await stream.receive_some()))
-                answers[address] = connection.greeting
-        except (OSError, QuorumError, trio.BrokenResourceError) as error:
-            answers[address] = str(error)
-
-    with trio.move_on_after(seconds):
-        async with trio.open_nursery() as nursery:
-            for address in answers:
-                nursery.start_soon(ask, address)
-    return answers
 
 
 def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:

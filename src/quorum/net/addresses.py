@@ -58,14 +58,14 @@ class OwnAddress:
         known = list(reversed(self._confirmed))
         if self.given and self.given == self.listen and not listens_everywhere:
             known.append(self.given)  # this needs no probe, which servers of 0.4 do not send
-        if listens_everywhere and stored and not (is_ip_address(stored[0]) or _is_local(stored)):
+        if listens_everywhere and stored and not (is_ip_address(stored[0]) or is_local(stored)):
             known.append(stored)  # DNS may be late, and a name outlasts the IP address of today
         return min(
-            known, key=lambda one: (_is_local(one), one != self.given, one != stored), default=None
+            known, key=lambda one: (is_local(one), one != self.given, one != stored), default=None
         )
 
 
-def _is_local(address: Address) -> bool:
+def is_local(address: Address) -> bool:
     """Return whether only servers on the same machine can use this address."""
     host, _ = address
     return ip_address(host).is_loopback if is_ip_address(host) else is_localhost(host)

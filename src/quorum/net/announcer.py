@@ -84,6 +84,15 @@ class Announcer:
         chosen = self.own.choose(stored)
         return format_address(chosen) if chosen and chosen != stored else None
 
+    async def address_towards(self, name: NodeId, address: Address) -> Address:
+        """Return the address at which a peer probably reaches this server, which is no member yet.
+
+        Raise `DialError` unless that peer accepts this server, as one of another cluster would not.
+        """
+        async with await self._open_probe(name, "", address) as stream:
+            raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+            return candidates(self.announcement, None, seen_at=raw.socket.getsockname()[0])[0]
+
     def _stored_address(self) -> Address | None:
         with suppress(KeyError, ValueError):
             return parse_address(dict(self._members.addresses)[self._id])

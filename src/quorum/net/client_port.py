@@ -21,13 +21,15 @@ from quorum.log import log_event
 from quorum.net.connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
+    NO_TLS_HERE,
     SILENT_CHECKS_MAX,
+    TLS_HANDSHAKE,
     Connection,
     Stream,
     read_magic,
 )
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
-from quorum.net.tls import Tls
+from quorum.net.tls import BaseTls, Tls
 from quorumkit.certificates import certificate_names
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
@@ -59,7 +61,7 @@ to a member. It gets None if the client is already authorized."""
 class ClientPort:
     """Picks the clients out of the connections that a server accepts."""
 
-    def __init__(self, server: str, tls: Tls | None) -> None:
+    def __init__(self, server: str, tls: BaseTls | None) -> None:
         self.serve: Serve | None = None
         """None while the server accepts no clients."""
         self._server, self._tls = server, tls
@@ -110,10 +112,12 @@ class ClientPort:
             await raw.receive_some(len(PREFIX))
             if self._tls is None:
                 await read_magic(raw, len(MAGIC))
+                await _refuse_tls(raw)
             else:
                 stream = await self._tls.accept_client(raw)
-                if set(self._tls.clients).isdisjoint(certificate_names(stream)):
-                    names = certificate_names(stream)
+                if isinstance(self._tls, Tls):
+                    present = certificate_names(stream)
+                    names = present if set(self._tls.clients).isdisjoint(present) else None
         async with keep_alive(stream, self._limit_buffers) as connection:
             self._connections.add(connection)
             try:
@@ -141,6 +145,15 @@ class ClientPort:
         level = WARNING if self._refusals.failed(why, trio.current_time()) else DEBUG
         text = "%(server)s closes the connection from a client: %(error)s"
         log_event(level, "client_refused", text, server=self._server, error=why)
+
+
+async def _refuse_tls(raw: trio.abc.Stream) -> None:
+    """Raise `ProtocolError` if a client begins a TLS handshake."""
+    if isinstance(raw, trio.SocketStream):
+        first = await raw.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
+        if first == TLS_HANDSHAKE:
+            await raw.receive_some()  # closing with unread data would reset the connection
+            raise ProtocolError(NO_TLS_HERE)
 
 
 @asynccontextmanager

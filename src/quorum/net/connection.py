@@ -32,11 +32,14 @@ import trio
 from quorum.errors import ProtocolError
 from quorum.net.framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
+from quorumkit.certificates import SECRET_HINT
 from quorumkit.listeners import peer_host
 from quorumkit.system import direct_socket
 
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
+
+NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
 
 HELLO_BYTES_MAX = 1024
 """Size of the largest handshake that is read."""
@@ -64,6 +67,7 @@ RECEIVING = b"\x00\x43"
 """The body that answers a part of a large message. No message is that short."""
 
 _RECEIVING_FRAME = frame(RECEIVING)
+_CUT = "the connection was closed too early: the other end's log may say why"
 
 SecureStream: TypeAlias = trio.SSLStream[trio.SocketStream]
 Stream: TypeAlias = trio.SocketStream | SecureStream
@@ -227,7 +231,9 @@ async def greet(
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies: list[bytes] = []
     while not bodies:  # read only the Hello, because messages may follow immediately
-        bodies = reader.feed(await _receive_some(stream, reader.missing) or _cut())
+        if not (data := await _receive_some(stream, reader.missing)):
+            raise ProtocolError(f"{_CUT}; if this lasts, {SECRET_HINT}")
+        bodies = reader.feed(data)
     return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
 
 
@@ -246,7 +252,7 @@ async def welcome(
         tune(stream)
         start = await read_magic(stream, HELLO_BYTES_MAX) or await _receive_some(stream)
         if start.startswith(TLS_HANDSHAKE):
-            raise ProtocolError("the caller uses TLS, this server does not: set it up here")
+            raise ProtocolError(NO_TLS_HERE)
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)
     if names is not None:
@@ -281,7 +287,7 @@ async def read_bodies(stream: trio.abc.Stream, reader: FrameReader) -> list[byte
 
 
 def _cut() -> NoReturn:
-    raise ProtocolError("the connection was closed too early: the other end's log may say why")
+    raise ProtocolError(_CUT)
 
 
 async def _receive_some(stream: trio.abc.Stream, most: int = READ_BYTES) -> bytes:
@@ -293,15 +299,6 @@ async def _receive_some(stream: trio.abc.Stream, most: int = READ_BYTES) -> byte
         if isinstance(cause, ssl.SSLError):
             raise ConnectionError(f"TLS broke: {cause.reason}") from error
         raise ConnectionError("the connection broke: the other end's log may say why") from error
-
-
-def remote_host(stream: Stream) -> str:
-    """Return the IP address of the other end; empty if the connection has broken, or has none."""
-    raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
-    try:
-        return str(raw.socket.getpeername()[0]).removeprefix("::ffff:")
-    except OSError:
-        return ""
 
 
 def tune(stream: trio.SocketStream) -> None:

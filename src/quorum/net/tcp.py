@@ -6,8 +6,8 @@ sends on the one that it has seen last; when that ends, it goes back to the othe
 carry no data any more are noticed and replaced (`quorum.net.connection`). How a server that has
 moved is found is explained in `quorum.net.addresses`.
 
-With `tls` only servers are accepted that prove their names (see `quorum.net.tls`). Without it,
-every program that reaches the port and names the cluster is accepted, so protect the port.
+With a secret or `tls`, strangers are refused (see `quorum.net.tls`). Otherwise every program that
+reaches the port and names the cluster is accepted, so protect the port.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from logging import INFO, WARNING
 from math import inf
+from pathlib import Path
 from random import Random
 from time import monotonic
 from typing import Any
@@ -44,20 +45,19 @@ from quorum.net.connection import (
     Connection,
     Stream,
     greet,
-    remote_host,
     welcome,
 )
 from quorum.net.framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer, Process, frames_by_peer
-from quorum.net.tls import Tls, expiry_of
+from quorum.net.tls import Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import WILDCARDS, Address, check_address, format_address, parse_address
-from quorumkit.certificates import certificate_names
+from quorumkit.certificates import certificate_names, uses_secret
 from quorumkit.dialler import DialError, Dialler, on_trio
-from quorumkit.listeners import open_tcp_listeners
+from quorumkit.listeners import open_tcp_listeners, peer_host
 
 __all__ = ["MAGIC", "TcpLinks"]
 
@@ -104,6 +104,7 @@ class TcpLinks:
         config: the same as the server's.
         tls: with it both ends of each connection prove their names, and the traffic is encrypted.
             Either all servers use it, or none.
+        secret, secret_file: used instead of `tls`; as for `serve`, with the same variables.
         snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
             low, the log grows faster than a follower catches up.
         bootstrap_wait: seconds for which a server with an empty disk that is the only founding
@@ -129,6 +130,8 @@ class TcpLinks:
         addresses: Mapping[NodeId, str] | None = None,
         config: Config = Config(),  # noqa: B008 - a frozen value
         tls: Tls | None = None,
+        secret: str | None = None,
+        secret_file: str | Path | None = None,
         snapshot_rate: float | None = None,
         bootstrap_wait: float | None = None,
         await_founders: bool = False,
@@ -157,11 +160,11 @@ class TcpLinks:
             raise ConfigError(f"TcpLinks of {id}: {error}") from error
         self.id = id
         self.cluster = cluster
-        self.clients = ClientPort(id, tls)
-        self.certificate_expiry = None if tls is None else expiry_of(id, tls)
+        self.tls = choose_tls(tls, secret, secret_file)
+        self.clients = ClientPort(id, self.tls)
+        self.certificate_expiry = expiry_of(id, tls) if isinstance(tls, Tls) else None
         self._listen = listen
         self._listener = listener
-        self._tls = tls
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
@@ -179,7 +182,7 @@ class TcpLinks:
             random=self._random,
         )
         for name, address in given.items():
-            self._peer(name).given = address
+            self.look_for(name, address)
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
         self._receiver: Receiver | None = None
@@ -221,6 +224,11 @@ class TcpLinks:
             # The address comes from the log, so an invalid one must not stop the server.
             known.address = None
             self._log_unreachable(known, f"its address is invalid: {error}")
+
+    def look_for(self, peer: NodeId, address: Address) -> None:
+        """Use an address as if it were among the `addresses` of the constructor."""
+        if peer != self.id:
+            self._peer(peer).given = address
 
     def _peer(self, name: NodeId) -> Peer:
         if name not in self._peers:
@@ -390,10 +398,10 @@ class TcpLinks:
 
     async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
         ours = self._hello()
-        if self._tls is None:
+        if self.tls is None:
             return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
-        stream = await self._tls.accept(raw)
-        names = certificate_names(stream)
+        stream = await self.tls.accept(raw)
+        names = None if uses_secret(stream) else certificate_names(stream)
         return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, names=names)
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
@@ -457,7 +465,7 @@ class TcpLinks:
         sender = Sender(name, identity, self._hello)
         if self._own.frames:
             connection.send(self._own.frames)
-        host = remote_host(stream) if announced.listen else ""
+        host = peer_host(stream, default="") if announced.listen else ""
         peer.opened(connection, Process(identity.server_id, announced, host))
         text = "%(server)s is connected to %(peer)s"
         if peer.outage.ended():
@@ -567,10 +575,10 @@ class TcpLinks:
         """Exchange handshakes; the other end must be the server that the address was given for."""
         ours = self._hello(purpose)
         stream: Stream = raw
-        if self._tls is None:
+        if self.tls is None:
             hello, reader = await greet(raw, ours, limit=FRAME_BYTES_MAX)
         else:
-            stream = await self._tls.dial(raw, name)
+            stream = await self.tls.dial(raw, name)
             hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=b"")
         if hello.sender != name:
             raise ProtocolError(f"{hello.sender} is there, not {name}: correct the address")

@@ -6,7 +6,8 @@
 a certificate of the common authority. It must contain the server name of their Hello: as a dNSName
 or URI among its subject alternative names, spelled exactly alike (wildcards and the common name do
 not count). So a certificate that the same authority issued to a client opens no connection between
-servers, and no server can use another server's name.
+servers, and no server can use another server's name. With a secret, names are not checked, because
+each holder could sign any name for itself.
 
 A stream that ends without a TLS close message is not treated as an attack: frames have lengths, and
 a snapshot has a receipt, so missing data is noticed anyway.
@@ -18,6 +19,7 @@ import ssl
 from collections.abc import Iterable
 from logging import WARNING
 from os import PathLike
+from pathlib import Path
 
 import trio
 from attrs import field, frozen
@@ -26,7 +28,16 @@ from quorum.errors import ConfigError, ProtocolError
 from quorum.log import log_event
 from quorum.net.connection import TLS_HANDSHAKE, SecureStream, read_magic, tune
 from quorum.net.framing import MAGIC
-from quorumkit.certificates import CertificateExpiry, Certificates, certificate_names, shake_hands
+from quorumkit.certificates import (
+    CertificateExpiry,
+    Certificates,
+    Contexts,
+    certificate_names,
+    secret_contexts,
+    shake_hands,
+    uses_secret,
+)
+from quorumkit.secret import read_secret
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
@@ -36,7 +47,7 @@ def _names(names: Iterable[str]) -> tuple[str, ...]:
 def check_server_name(connection: SecureStream | ssl.SSLObject, name: str) -> None:
     """Raise `ProtocolError` unless the certificate of the other end contains this name."""
     names = certificate_names(connection)
-    if name not in names:
+    if name not in names and not uses_secret(connection):
         raise ProtocolError(
             f"the certificate there is for {', '.join(names) or 'no server'}, not for {name}: "
             f"correct the address or the certificate. Write the server's name before its address, "
@@ -44,8 +55,51 @@ def check_server_name(connection: SecureStream | ssl.SSLObject, name: str) -> No
         )
 
 
+class BaseTls:
+    """The handshakes, which are the same with certificate files (`Tls`) and with a secret."""
+
+    _certificates: Contexts
+
+    async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
+        """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
+        tune(stream)
+        await stream.send_all(MAGIC)
+        secure = trio.SSLStream(stream, self.client_context(), https_compatible=True)
+        await shake_hands(secure, ProtocolError)
+        check_server_name(secure, name)
+        return secure
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for a connection that is dialled now; see `check_server_name`."""
+        return self._certificates.client_context()
+
+    async def accept(self, stream: trio.SocketStream) -> SecureStream:
+        """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
+        return await self.accept_client(stream)
+
+    async def accept_client(self, stream: trio.SocketStream) -> SecureStream:
+        """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
+        tune(stream)
+        start = await read_magic(stream, len(MAGIC))
+        assert start == b"", "no byte behind the magic was read"
+        first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
+        if not TLS_HANDSHAKE.startswith(first):
+            await stream.receive_some()  # closing with unread data would reset the connection
+            raise ProtocolError(
+                "the caller does not use TLS, this server does: give it the secret, or certificates"
+            )
+        secure = trio.SSLStream(
+            stream,
+            self._certificates.server_context(),
+            server_side=True,
+            https_compatible=True,
+        )
+        await shake_hands(secure, ProtocolError)
+        return secure
+
+
 @frozen
-class Tls:
+class Tls(BaseTls):
     """A server's certificate files (PEM). Raise `ConfigError` if they cannot be used together.
 
     Certificates are checked when connections are made, so an expired one ends no open connection.
@@ -82,39 +136,20 @@ class Tls:
         file = str(self.certificate)
         log_event(WARNING, "certificate_not_renewed", text, certificate=file, error=str(error))
 
-    async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
-        """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
-        tune(stream)
-        await stream.send_all(MAGIC)
-        secure = trio.SSLStream(stream, self.client_context(), https_compatible=True)
-        await shake_hands(secure, ProtocolError)
-        check_server_name(secure, name)
-        return secure
 
-    def client_context(self) -> ssl.SSLContext:
-        """Return the context for a connection that is dialled now; see `check_server_name`."""
-        return self._certificates.client_context()
+class SecretTls(BaseTls):
+    """TLS among the holders of a secret."""
 
-    async def accept(self, stream: trio.SocketStream) -> SecureStream:
-        """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
-        return await self.accept_client(stream)
+    def __init__(self, secret: str) -> None:
+        self._certificates = secret_contexts(secret)
 
-    async def accept_client(self, stream: trio.SocketStream) -> SecureStream:
-        """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
-        tune(stream)
-        start = await read_magic(stream, len(MAGIC))
-        assert start == b"", "no byte behind the magic was read"
-        first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
-        if not TLS_HANDSHAKE.startswith(first):
-            raise ProtocolError("the caller does not use TLS, this server does: set it up there")
-        secure = trio.SSLStream(
-            stream,
-            self._certificates.server_context(),
-            server_side=True,
-            https_compatible=True,
-        )
-        await shake_hands(secure, ProtocolError)
-        return secure
+
+def choose_tls(
+    tls: BaseTls | None, secret: str | None, secret_file: str | Path | None
+) -> BaseTls | None:
+    """Return TLS from one of these, or else from the secret in the variables; see `read_secret`."""
+    secret = read_secret(secret, secret_file, has_certificates=tls is not None, error=ConfigError)
+    return tls if secret is None else SecretTls(secret)
 
 
 def expiry_of(server: str, tls: Tls) -> CertificateExpiry:

@@ -28,7 +28,7 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.log import log_event
-from quorum.net.tls import Tls
+from quorum.net.tls import BaseTls, choose_tls
 from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.remote import protocol
 from quorum.remote.core.client import ClientCore
@@ -66,7 +66,7 @@ class OpenClient:
 
     servers: Servers
     state_type: Any
-    tls: Tls | None
+    tls: BaseTls | None
     timeout: float
     open_stream: OpenStream | None
     cluster: KnownCluster
@@ -368,7 +368,9 @@ async def connect(
     servers: Iterable[str] | Callable[[], Iterable[str]],
     state_type: Any = None,
     *,
-    tls: Tls | None = None,
+    secret: str | None = None,
+    secret_file: str | FilePath | None = None,
+    tls: BaseTls | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
     open_stream: OpenStream | None = None,
 ) -> AsyncIterator[Client]:
@@ -377,27 +379,32 @@ async def connect(
     The first call opens the connection. The client learns further addresses from the servers.
 
     Args:
-        servers: `host:port` of one or more servers, as in their `TcpLinks`. With TLS write
+        servers: `host:port` of one or more servers, as in their `TcpLinks`. With `tls` write
             `name=host:port`, unless the server's certificate contains the host name. A function
             that returns them is called before each attempt to connect, in any of the client's
             threads, so it must not wait. It may return none; calls then wait as in an outage.
         state_type: the type of the replicated object. It is needed only if generic classes contain
             more than plain values, as `Dict[str, Job]` does. Without it, calls that take or return
             such values raise TypeError.
-        tls: the client's certificate. It must name a member, or one of the servers' `Tls.clients`.
+        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
+            `QUORUM_SECRET_FILE`.
+        tls: a `Tls`, if the servers have certificate files instead. The certificate must name a
+            member, or one of the servers' `Tls.clients`.
         timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
         open_stream: replaces TCP with a transport of your own (`quorum.net.CarriesClients`). This
             function of trio gets a server's `host:port`, and returns a `trio.abc.Stream` or raises
-            `OSError`. Such a transport does its own encryption, so leave `tls` out.
+            `OSError`. Such a transport does its own encryption, and uses no secret or `tls`.
 
     Raises:
-        ConfigError: there is no address, or an address or the timeout is invalid.
+        ConfigError: there is no address, or an address, the secret or the timeout is invalid.
 
     """
     require_trio("quorum")
     if not (isinstance(timeout, int | float) and timeout > 0):
         raise ConfigError(f"timeout is {timeout!r}, must be above 0 s; `math.inf` means never")
     servers = servers if callable(servers) else list(address_list(servers))
+    if open_stream is None:
+        tls = choose_tls(tls, secret, secret_file)
     shared = OpenClient(servers, state_type, tls, timeout, open_stream, KnownCluster(servers))
     async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
         shared.claims = Claims(shared.driver.nursery, timeout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from logging import ERROR
 from pathlib import Path
@@ -17,6 +17,7 @@ from quorum.net.tls import Tls
 from quorum.replica.replica import Replica, open_replica
 from quorum.settings import load_settings
 from quorum.trio.server import handing_over
+from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
 
@@ -29,6 +30,10 @@ async def serve(
     directory: str | Path | None = None,
     members: Mapping[NodeId, str] | str | None = None,
     listen: str | None = None,
+    join: Iterable[str] | str | None = None,
+    secret: str | None = None,
+    secret_file: str | Path | None = None,
+    insecure: bool | None = None,
     cluster: str | None = None,
     raft: Config | None = None,
     tls: Tls | None = None,
@@ -43,7 +48,7 @@ async def serve(
     to add servers later.
 
     A setting that is no argument comes from its variable (`QUORUM_NAME`, `QUORUM_DIRECTORY`,
-    `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_TLS_KEY` and so on), or else from `file`.
+    `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_SECRET` and so on), or else from `file`.
 
     The block begins at once, and calls wait for a leader. The cluster is founded only when all
     `members` have answered and none of them knows an earlier one, so servers that have lost their
@@ -58,9 +63,14 @@ async def serve(
             get the same ones. A server that is not listed waits until it is added.
         listen: `host:port` for servers and for `quorum.connect`; by default as in `members`. If
             that gives a host name other than `localhost`: all addresses, at the same port.
+        join: `host:port` of one or more servers. With an empty directory, this server adds itself
+            to their cluster, and never founds one. Its default name is its first `listen`.
+        secret, secret_file: the output of `quorum secret`, or a file with it. Only its holders can
+            connect, and each can do everything. A new cluster outside loopback needs it, or `tls`.
+        insecure: run without either, although any program that reaches the port can change data.
         cluster: the cluster's name; by default that of the class, in lower case.
         raft: timeouts and limits.
-        tls: without it, anyone who reaches the port can change the data.
+        tls: certificate files instead of a secret, which give each server and client its own name.
         file: a TOML file with these settings; `members`, `raft` and `tls` are tables.
         timeout: seconds after which a call without success fails; see `open_replica`.
         exit_on_failure: send SIGTERM to this process if the server fails, for example with its
@@ -79,15 +89,21 @@ async def serve(
         directory=directory,
         members=members,
         listen=listen,
+        join=join,
+        secret=secret,
+        secret_file=secret_file,
+        insecure=insecure,
         cluster=cluster,
         raft=raft,
         tls=tls,
     )
+    await settings.check_protection()
     parts, was_cancelled = settings.parts(await_founders=True), False
     try:
         async with open_replica(settings.name, state, timeout=timeout, **parts) as replica:
             try:
-                async with handing_over(replica.server):
+                async with handing_over(replica.server), background_tasks() as nursery:
+                    nursery.start_soon(settings.join_cluster, replica.server, parts["links"])
                     yield replica
             except BaseException as error:
                 was_cancelled = not isinstance(error, Exception)

@@ -16,6 +16,7 @@ from typing import Any, Final
 import trio
 
 from quorum.errors import ConfigError
+from quorum.net.tls import choose_tls
 from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.replica.serve import serve
 from quorum.settings import Settings, load_settings
@@ -62,12 +63,13 @@ async def serve_and_connect(
             "the workers cannot find a server that has no fixed port: give one, for example with "
             "`listen='127.0.0.1:7000'`"
         )
+    tls = choose_tls(found.tls, found.secret, found.secret_file)
     open_server = partial(serve, state, exit_on_failure=exit_on_failure, **settings)
     state_type = getattr(state, "__orig_class__", type(state))
     await trio.to_thread.run_sync(RealDisk().make_directory, found.directory)
     async with background_tasks() as nursery:
         await nursery.start(_serve_when_free, found.directory, open_server)
-        async with connect(_servers(found), state_type, tls=found.tls, timeout=timeout) as client:
+        async with connect(_servers(found), state_type, tls=tls, timeout=timeout) as client:
             yield client
 
 
@@ -75,7 +77,7 @@ def _servers(settings: Settings) -> list[str]:
     addresses = list(settings.members.items())
     if settings.name not in settings.members or parse_address(settings.listen)[0] not in WILDCARDS:
         addresses.append((settings.name, settings.listen))  # its entry in `members` may be outdated
-    return [f"{name}={address}" for name, address in addresses]
+    return [f"{name}={address}" for name, address in addresses] + list(settings.join)
 
 
 async def _serve_when_free(

@@ -47,8 +47,8 @@ from quorum.errors import AlreadyFounded, DiskFull, StorageError
 from quorum.log import log_event
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.storage.disk import Disk, File, Lock
-from quorum.storage.record_bodies import Opening, pack_opening, pack_trim, pack_write
-from quorum.storage.record_format import FRAME_SIZE, ChainEnd, pack_record
+from quorum.storage.record_bodies import Opening, pack_opening, pack_trim, pack_write, unpack_body
+from quorum.storage.record_format import FRAME_SIZE, ChainEnd, pack_record, read_record
 from quorum.storage.recovery import Recovery, Segment, SegmentSummary, corrupt, recover
 from quorum.storage.replay import Outline
 from quorum.storage.reserve import Reserve
@@ -118,6 +118,16 @@ def read_segments(disk: Disk, directory: Path) -> Iterator[Segment]:
         prefix, _, number = name.partition("-")
         if prefix == "journal" and number.isdecimal():
             yield Segment(int(number), name, disk.read(directory / name))
+
+
+def stored_name(disk: Disk, directory: Path) -> NodeId | None:
+    """Return the name of the server whose journal is in a directory; None if none is readable."""
+    with suppress(OSError, ValueError):
+        for segment in read_segments(disk, directory):
+            record = read_record(segment.data, 0)
+            if record is not None and isinstance(body := unpack_body(record.body), Opening):
+                return body.node
+    return None
 
 
 def data_files(disk: Disk, directory: Path) -> list[str]:

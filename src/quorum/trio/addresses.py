@@ -53,11 +53,6 @@ def _may_store(now: Statistics) -> bool:
 
 async def _store(loop: Loop, now: Statistics, address: str) -> None:
     moved = evolve(now.members, addresses=[(now.id, address)])  # the leader keeps the others
-    loop.storing_address = done = trio.Event()
-    try:
-        await loop.pending.change(moved, now.members_index).wait()
-    finally:
-        loop.storing_address = None
-        done.set()
+    await loop.pending.change(moved, now.members_index).wait()
     text = "%(server)s has told the cluster that its address is now %(address)s"
     log_event(INFO, "address_changed", text, server=now.id, address=address)

@@ -112,8 +112,6 @@ class Loop:
         """The error that stopped the server, if any."""
         self.led_term: Term = 0
         """The last term in which this server has led since it started."""
-        self.storing_address: trio.Event | None = None
-        """While this server stores its new address: an event that is set at the end."""
         self.is_closed = False
         self._scopes: list[trio.CancelScope] = []
         self._is_shielded = False

@@ -19,7 +19,7 @@ import attrs
 import trio
 
 from quorum.config import Config
-from quorum.core.effects import Announce, Role
+from quorum.core.effects import Announce, Refusal, Role
 from quorum.core.messages import (
     NO_VERSION,
     VERSION_MAX,
@@ -31,7 +31,7 @@ from quorum.core.messages import (
     check_name,
 )
 from quorum.core.raft import Raft, Statistics
-from quorum.errors import ConfigError, DiskStalled, QuorumError
+from quorum.errors import ChangeRefused, ConfigError, DiskStalled, QuorumError
 from quorum.log import log_event
 from quorum.machine.command_code import command_code_of
 from quorum.machine.state_machine import (
@@ -66,6 +66,10 @@ T = TypeVar("T")
 
 HAND_OVER_TIMEOUTS = 2
 """Election timeouts for which a leader that is about to stop tries to find a successor."""
+
+OTHER_CHANGE_TIMEOUTS = 10
+"""Election timeouts for which adding, removing or replacing a member waits for other changes."""
+_OTHER_CHANGE = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
 
 NO_LEADER_SECONDS_MIN = 5.0
 """Time without a leader after which the log has a warning; at least ten election timeouts."""
@@ -188,7 +192,7 @@ class Server:
         It becomes a voter by itself once it has caught up. Start it with an empty data directory.
         `address` is where the others reach it (`host:port`). Raises `ValueError` if it is a member
         already, or the address is a wildcard or another member's; and the errors of
-        `change_members`.
+        `change_members`. Unlike that, it waits a while for another change that is in progress.
         """
         return await self._exchange_members(None, name, address)
 
@@ -211,31 +215,23 @@ class Server:
         at another address. Only if it knows no member's address, or servers of 0.4 are left, pass
         its name as both `old` and `new` to tell the cluster where it is.
         """
-        statistics = self.statistics()
-        members = statistics.members
-        if old != new or old not in members.everyone:
-            return await self._exchange_members(old, new, address)
-        moved = attrs.evolve(members, addresses=[(old, address)] if address else [])
-        return await self.change_members(moved, expected=statistics.members_index)
+        return await self._exchange_members(old, new, address)
 
     async def _exchange_members(
         self, old: NodeId | None, new: NodeId | None, address: str | None
     ) -> Index:
-        if self._loop.storing_address is not None:  # the leader would refuse a second change
-            await self._loop.storing_address.wait()
-        statistics = self.statistics()
-        members = statistics.members
-        if (old is not None and old not in members.everyone) or new in members.everyone:
-            raise ValueError(
-                f"the members are {', '.join(members.everyone)}; a server that is removed must be "
-                f"one of them, and a new one must not"
-            )
-        if new is None and members.voters == (old,):
-            raise ValueError(f"{old} is the only voter")
-        if address is not None:
-            _check_new_address(members, old, address)
-        wanted = _exchanged(members, old, new, address)
-        return await self.change_members(wanted, expected=statistics.members_index)
+        """Make the change, after any other one: servers join and store addresses at any time."""
+        config = self._loop.config
+        deadline = trio.current_time() + OTHER_CHANGE_TIMEOUTS * config.election_timeout
+        while True:
+            statistics = self.statistics()
+            wanted = _wanted_members(statistics.members, old, new, address)
+            try:
+                return await self.change_members(wanted, expected=statistics.members_index)
+            except ChangeRefused as error:
+                if error.reason not in _OTHER_CHANGE or trio.current_time() >= deadline:
+                    raise
+            await trio.sleep(config.heartbeat)
 
     async def upgrade(self, version: int) -> None:
         """Switch the cluster to this version of the state machine (`StateMachine.version`).
@@ -423,6 +419,24 @@ def _after_stop(statistics: Statistics) -> Statistics:
     )
 
 
+def _wanted_members(
+    members: Members, old: NodeId | None, new: NodeId | None, address: str | None
+) -> Members:
+    """Return the members to ask for, or raise `ValueError` if the change does not fit them."""
+    if old is not None and old == new and old in members.everyone:
+        return attrs.evolve(members, addresses=[(old, address)] if address else [])
+    if (old is not None and old not in members.everyone) or new in members.everyone:
+        raise ValueError(
+            f"the members are {', '.join(members.everyone)}; a server that is removed must be "
+            f"one of them, and a new one must not"
+        )
+    if new is None and members.voters == (old,):
+        raise ValueError(f"{old} is the only voter")
+    if address is not None:
+        _check_new_address(members, old, address)
+    return _exchanged(members, old, new, address)
+
+
 def _check_new_address(members: Members, old: NodeId | None, address: str) -> None:
     """Raise `ValueError` for a wildcard, or for the address of a member that is not replaced."""
     if address.rpartition(":")[0].strip("[]") in WILDCARDS:
@@ -555,7 +569,7 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
             "waiting",
             "%(server)s has no members, and no leader has contacted it. To bootstrap a cluster, "
             "give its storage `members=`; to join one, call `add_member` on a server of the "
-            "cluster",
+            "cluster, or give `serve` a `join` that it can reach",
             server=statistics.id,
         )
     elif not statistics.removed:  # a removed server has already logged why it has no leader

@@ -17,6 +17,7 @@ from quorum import ConfigError, QuorumError, open_replica
 from quorum.batteries import Leases
 from quorum.settings import Settings
 from quorum_patroni.settings import server_settings
+from quorumkit.nursery import background_tasks
 from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
 
 MODULE = '''"""Written by `python -m quorum_patroni install`. Delete this file to uninstall."""
@@ -123,7 +124,12 @@ def _problems_of_node(settings: Settings, found: dict[str, Any]) -> Iterator[str
 async def _witness(settings: Settings) -> None:
     """Run until a signal to stop. SIGHUP, which reloads Patroni on the other machines, is none."""
     with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
-        async with open_replica(settings.name, Leases[str](), **settings.parts()):
+        parts = settings.parts()
+        async with (
+            open_replica(settings.name, Leases[str](), **parts) as leases,
+            background_tasks() as nursery,
+        ):
+            nursery.start_soon(settings.join_cluster, leases.server, parts["links"])
             while await anext(signals) in RELOAD_SIGNALS:
                 sys.stderr.write("A witness reloads nothing: restart it to change its settings.\n")
 

@@ -80,7 +80,10 @@ class Store:
         manager: Any
         if section.get("patronictl"):
             servers, tls = server_addresses(section), tls_settings(section)
-            manager = quorum.connect(servers, Leases[str], tls=tls, timeout=CLIENT_SECONDS)
+            secret: dict[str, Any] = {name: section.get(name) for name in ("secret", "secret_file")}
+            manager = quorum.connect(
+                servers, Leases[str], tls=tls, timeout=CLIENT_SECONDS, **secret
+            )
         else:
             manager = self._serve()
         return open_facade(manager, Facade[ThreadCallers, Any], make_error).open()
@@ -88,11 +91,13 @@ class Store:
     @asynccontextmanager
     async def _serve(self) -> AsyncIterator[Replica[Leases[str]]]:
         settings = server_settings(self._section)
+        parts = settings.parts()
         async with (
-            open_replica(settings.name, Leases[str](), timeout=inf, **settings.parts()) as leases,
+            open_replica(settings.name, Leases[str](), timeout=inf, **parts) as leases,
             background_tasks() as nursery,
         ):
             nursery.start_soon(self._report_changes, leases)
+            nursery.start_soon(settings.join_cluster, leases.server, parts["links"])
             yield leases
 
     async def _report_changes(self, leases: Replica[Leases[str]]) -> None:

@@ -3,7 +3,7 @@
     import sqlite3, quorum_sqlite
 
     members = "ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000"
-    with quorum_sqlite.serve(name="ann", directory="data", members=members):
+    with quorum_sqlite.serve(name="ann", directory="data", members=members, secret_file="site.key"):
         db = sqlite3.connect("data")
         with db:  # ends when a majority has stored the transaction
             db.execute("INSERT INTO orders VALUES (random(), datetime('now'))")

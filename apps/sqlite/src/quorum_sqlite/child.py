@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+
+from quorumkit.addresses import address_list
+from quorumkit.secret import FILE_VARIABLE, VARIABLE
 
 STARTED: Final = "started\n"
 """The server prints this line for its parent once its socket is open."""
@@ -23,6 +26,10 @@ def serve(
     directory: str | Path | None = None,
     members: Mapping[str, str] | str | None = None,
     listen: str | None = None,
+    join: Iterable[str] | str | None = None,
+    secret: str | None = None,
+    secret_file: str | Path | None = None,
+    insecure: bool = False,
     cluster: str | None = None,
     file: str | Path | None = None,
     http: str | None = None,
@@ -37,6 +44,7 @@ def serve(
     Args:
         name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
             variables. Settings of Raft and TLS come from `file`, or from variables.
+        join, secret, secret_file, insecure: also as for `quorum.serve`.
         http: `host:port` for `/health/live`, `/health/ready` and `/metrics`.
         idle_timeout: seconds after which an idle write transaction is rolled back, if other
             writers wait. The default is 5.
@@ -52,12 +60,20 @@ def serve(
     options = {
         "name": name, "data-dir": directory, "members": members, "listen": listen,
         "cluster": cluster, "config": file, "http": http, "idle-timeout": idle_timeout,
-        "log-level": "WARNING", "parent": parent,
+        "log-level": "WARNING", "parent": parent, "secret-file": secret_file,
+        "join": None if join is None else ",".join(address_list(join)),
     }  # fmt: skip
     command = [sys.executable, "-m", "quorum_sqlite", "serve"]
     command += [f"--{option}={value}" for option, value in options.items() if value is not None]
+    command += ["--insecure"] if insecure else []
+    variables = dict(os.environ)
+    if secret is not None:  # other users could see it in the command line
+        variables.pop(FILE_VARIABLE, None)
+        variables[VARIABLE] = secret
     # In a session of its own, it outlives a Ctrl-C for as long as the application needs it.
-    child = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)  # noqa: S603
+    child = subprocess.Popen(  # noqa: S603
+        command, env=variables, stdout=subprocess.PIPE, text=True, start_new_session=True
+    )
     assert child.stdout is not None
     try:
         with child.stdout:

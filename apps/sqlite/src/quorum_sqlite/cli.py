@@ -1,8 +1,8 @@
 r"""Run the server of a replicated SQLite database, or move a database in or out.
 
     quorum-sqlite serve --data-dir data          one server, for development
-    quorum-sqlite serve --data-dir /var/lib/shop --name ann \
-        --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
+    quorum-sqlite serve --data-dir /var/lib/shop --secret-file site.key \
+        --listen 10.0.0.2:7000 --join 10.0.0.1:7000          the first server has no --join
     quorum-sqlite import app.sqlite data
     quorum-sqlite export data app.sqlite
 
@@ -55,7 +55,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _settings(options: Namespace) -> Settings:
-    names = "name", "cluster", "directory", "listen", "members"
+    names = "name", "cluster", "directory", "listen", "members", "join", "secret_file", "insecure"
     given = {name: getattr(options, name) for name in names}
     return load_settings(options.file, default_cluster="sqlite", **given)
 
@@ -92,6 +92,9 @@ def _parser() -> ArgumentParser:
     add("--name", help="by default the member whose address is --listen")
     add("--listen", metavar="HOST:PORT", help="for the other servers; by default as in --members")
     add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")
+    add("--join", action="append", metavar="HOST:PORT,...", help="add this server to their cluster")
+    add("--secret-file", metavar="FILE", help="from `quorum secret`; or set QUORUM_SECRET_FILE")
+    add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
     add("--cluster", help="the cluster's name; by default `sqlite`")
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--config", dest="file", type=Path, help="TOML, also for TLS and Raft; see `quorum.serve`")

@@ -38,6 +38,7 @@ SOCKET_PATH_BYTES_MAX: Final = 100
 async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterator[quorum.Server]:
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
     _check_directory(settings.directory)
+    await settings.check_protection()
     settings = evolve(settings, raft=evolve(settings.raft, forward=True))
     election_timeout = settings.raft.election_timeout
     machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)
@@ -47,6 +48,7 @@ async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterato
     ):
         quorum.accept_clients(server, parts["links"], machine.schedules)
         nursery.start_soon(machine.activate_releases, server)
+        nursery.start_soon(settings.join_cluster, server, parts["links"])
         writer = Writer(
             machine, settings.name, silence_timeout=2 * election_timeout, idle_timeout=idle_timeout
         )

@@ -37,7 +37,7 @@ from quorum.errors import (
     WrongCluster,
 )
 from quorum.machine.session_requests import close_request, open_request
-from quorum.net.tls import Tls
+from quorum.net.tls import BaseTls
 from quorum.remote import protocol
 from quorum.remote.core.choice import FAULTS, MOVE_AFTER_BATCHES, Dial, ServerChoice
 from quorum.remote.core.cluster import KnownCluster, View
@@ -101,7 +101,7 @@ class ClientCore:
     def __init__(
         self,
         cluster: KnownCluster,
-        tls: Tls | None,
+        tls: BaseTls | None,
         timeout: float,
         random: Random,
         *,

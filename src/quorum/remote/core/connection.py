@@ -18,10 +18,11 @@ from quorum.errors import ProposalError, ProtocolError
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import KEEPALIVE, READ_BYTES, RECEIVING
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
-from quorum.net.tls import Tls, check_server_name
+from quorum.net.tls import BaseTls, check_server_name
 from quorum.remote import protocol
 from quorum.remote.core.cluster import KnownCluster
 from quorumkit.addresses import Address
+from quorumkit.certificates import OTHER_SECRET, SECRET_HINT, uses_secret
 from quorumkit.versions import Versions
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ class ClientConnection:
     passes the server's data to `receive`. After that only the core uses this object.
     """
 
-    def __init__(self, server: Address, cluster: KnownCluster, tls: Tls | None) -> None:
+    def __init__(self, server: Address, cluster: KnownCluster, tls: BaseTls | None) -> None:
         self.server, self._cluster = server, cluster
         self.greeting: Greeting | None = None
         self.requests: dict[int, ClientRequest] = {}
@@ -176,7 +177,9 @@ class ClientConnection:
             self.greeting = greeting
 
 
-_REFUSED: Final = "it refused this client: check the TLS settings, and see the server's log"
+_REFUSED: Final = (
+    f"it refused this client: {SECRET_HINT}, or check the TLS settings, and see the server's log"
+)
 
 
 def _read_greeting(result: object) -> Greeting:
@@ -195,7 +198,7 @@ def _read_greeting(result: object) -> Greeting:
 class _Encryption:
     """TLS in memory, so that all drivers share it."""
 
-    def __init__(self, tls: Tls, name: str) -> None:
+    def __init__(self, tls: BaseTls, name: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = tls.client_context().wrap_bio(self._incoming, self._outgoing)
         self._name = name
@@ -219,6 +222,8 @@ class _Encryption:
                 while part := self._ssl.read(READ_BYTES):
                     parts.append(part)
         except ssl.SSLCertVerificationError as error:
+            if uses_secret(self._ssl):
+                raise ProtocolError(OTHER_SECRET) from error
             raise ProtocolError(
                 f"its TLS certificate is not accepted: {error.verify_message}"
             ) from error

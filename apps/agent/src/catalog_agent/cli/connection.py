@@ -48,6 +48,8 @@ class Local:
             its configuration file, else 127.0.0.1:8300.
         config: Take the address and the TLS files from this configuration file of an agent.
             Default: $CATALOG_CONFIG, else the one in /etc/catalog.
+        secret_file: The file from `quorum secret`. Default: that of the configuration file, else
+            $QUORUM_SECRET_FILE, or the secret itself in $QUORUM_SECRET.
         tls_ca: The TLS authority, as PEM. Default: $CATALOG_TLS_CA.
         tls_cert: The TLS certificate, as PEM. Default: $CATALOG_TLS_CERT.
         tls_key: The TLS private key, as PEM. Default: $CATALOG_TLS_KEY.
@@ -59,6 +61,7 @@ class Local:
 
     agent: Agents | None = None
     config: Path | None = None
+    secret_file: Path | None = None
     tls_ca: Path | None = None
     tls_cert: Path | None = None
     tls_key: Path | None = None
@@ -88,7 +91,9 @@ class Local:
         async with AsyncExitStack() as stack:
             try:
                 token = found.token()
-                opening = catalog.connect(found.agent, trust=found.trust(), token=token)
+                opening = catalog.connect(
+                    found.agent, **self._secret(), trust=found.trust(), token=token
+                )
                 client = await stack.enter_async_context(opening)
             except* (catalog.CatalogError, OSError, ValueError) as errors:
                 raise _not_connected(first_error(errors), found.agent) from None
@@ -105,9 +110,7 @@ class Local:
 
     def located(self) -> Local:
         """Return these flags, completed from the environment and the agent's configuration file."""
-        agent = self.agent or (None if self.config else os.environ.get(AGENT_VARIABLE))
-        path = self.config or os.environ.get(CONFIG_VARIABLE)
-        settings = _read(Path(path)) if path else {} if agent else _installed()
+        agent, settings = self._agent_and_settings()
         host, _, port = str(settings.get("bind", DEFAULT_AGENT)).rpartition(":")
         files: dict[str, Any] = {}
         for name in ("tls_ca", "tls_cert", "tls_key", "token_file"):
@@ -115,6 +118,18 @@ class Local:
             if file := given or settings.get(name):
                 files[name] = Path(str(file))
         return evolve(self, agent=agent or f"{LOOPBACK.get(host, host)}:{port}", **files)
+
+    def _agent_and_settings(self) -> tuple[str | None, dict[str, Any]]:
+        agent = self.agent or (None if self.config else os.environ.get(AGENT_VARIABLE))
+        path = self.config or os.environ.get(CONFIG_VARIABLE)
+        return agent, _read(Path(path)) if path else {} if agent else _installed()
+
+    def _secret(self) -> dict[str, Any]:
+        """Return the arguments of `catalog.connect` for the secret."""
+        if self.secret_file is not None:
+            return {"secret_file": self.secret_file}
+        _, settings = self._agent_and_settings()
+        return {name: settings.get(name) for name in ("secret", "secret_file")}
 
     def token(self) -> str:
         """Return the access token. It is never an argument, which other users could see."""
@@ -163,7 +178,7 @@ def _not_connected(error: BaseException, agent: str) -> Failure:
     if cause is None or isinstance(cause, OSError | trio.TooSlowError):
         text = f"no agent answers at {agent}; start it, or choose another with --config or --agent"
         return Failure(text, NO_AGENT)
-    why = str(cause) or "it does not accept this certificate; its log has the reason"
+    why = str(cause) or "it does not accept this certificate or secret; its log has the reason"
     return Failure(f"cannot connect to the agent at {agent}: {why}", NO_AGENT)
 
 

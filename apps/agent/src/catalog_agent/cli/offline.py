@@ -10,7 +10,7 @@ from typing import Literal
 from cyclopts import App
 
 from catalog.config.agent import DATACENTER
-from catalog.config.tls import ROLE_NAME
+from catalog.config.tls import ROLE_NAME, Trust
 from catalog_agent.cli import certificates
 from catalog_agent.cli.app import build_app, version_line
 from catalog_agent.cli.config_file import load_settings
@@ -134,12 +134,12 @@ def validate(file: Path, /) -> None:
     """Check a configuration file and its certificate."""
     settings = load_settings(file)
     config = settings.config
-    files = [one for one in (config.tls_ca, config.tls_cert, config.tls_key) if one is not None]
-    absent = [str(one) for one in files if not one.exists()]
+    files = config.tls_ca, config.tls_cert, config.tls_key, config.secret_file
+    absent = [str(one) for one in files if one is not None and not one.exists()]
     trust = None if absent else config.trust()
     kind = "a server" if config.server else "a client"
     say(f"{file} describes {kind}, {config.name}, with {len(settings.services)} services")
-    if trust is not None:
+    if isinstance(trust, Trust):
         say(f"its certificate is valid until {trust.check_own():%Y-%m-%d %H:%M:%S} UTC")
     if absent:
         say(f"not checked, because it is not on this machine: {', '.join(absent)}")

@@ -68,6 +68,7 @@ class Flags:
         advertise: Where the others reach this agent, if not at --bind: behind NAT, or with 0.0.0.0.
         join: An agent of the cluster, or an SRV name. It may be repeated; one that answers is
             enough.
+        secret_file: The file from `quorum secret`, which closes --bind and --bind-wan to strangers.
         join_timeout: How long to try the --join addresses before giving up.
         name: A name that is unique in the cluster. Default: host name and port.
         datacenter: The name of the data centre.
@@ -92,6 +93,7 @@ class Flags:
     bind: Address = DEFAULT_AGENT
     advertise: Address | None = None
     join: Seeds = ()
+    secret_file: Path | None = None
     join_timeout: Seconds = JOIN_SECONDS
     name: str | None = None
     datacenter: str = "dc1"
@@ -154,9 +156,10 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
 
 
 def _summary(config: catalog.AgentConfig) -> str:
+    has_secret = config.read_secret() is not None
     features = {
-        "TLS": config.tls_cert,
-        "gossip encryption": config.encrypt,
+        "TLS": has_secret or config.tls_cert,
+        "gossip encryption": has_secret or config.encrypt,
         "access control": config.acl.enabled,
     }
     return (
@@ -285,6 +288,7 @@ def _from_flags(flags: Flags) -> catalog.AgentConfig:
         places: dict[str, Any] = {
             "datacenter": flags.datacenter,
             "cluster": flags.cluster,
+            "secret_file": flags.secret_file,
             "serverless": flags.serverless,
             "bind_wan": flags.bind_wan,
             "advertise_wan": flags.advertise_wan,

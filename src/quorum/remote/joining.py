@@ -1,0 +1,93 @@
+"""A server with the setting `join` finds its cluster at those addresses, and adds itself.
+
+It does so as an ordinary client, so it needs the same rights as an operator. Only a server without
+data adds itself, and only once. So one that an operator has removed stays out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from logging import INFO, WARNING
+from typing import Final
+
+import trio
+
+from quorum.errors import ConfigError, QuorumError
+from quorum.log import log_event
+from quorum.net.tcp import TcpLinks
+from quorum.remote.client import connect
+from quorum.remote.core.cluster import KnownCluster
+from quorum.remote.core.connection import Greeting
+from quorum.remote.greetings import greet_all
+from quorum.trio.server import Server
+from quorumkit.addresses import format_address
+from quorumkit.outage import Outage
+
+RETRY_SECONDS: Final = 1.0
+ANSWER_SECONDS_MAX: Final = 15.0
+"""The wait for a greeting. It allows for a name server that is silent."""
+
+
+class Joiner:
+    """Asks the servers at the `seeds` for the cluster, whenever its own server has no leader."""
+
+    def __init__(self, server: Server, links: TcpLinks, seeds: Sequence[str]) -> None:
+        self._server, self._links, self._seeds = server, links, seeds
+        self._has_been_member = False
+        self._adding = trio.Lock()
+
+    async def run(self) -> None:
+        """Run until cancelled. Each seed has its own task, so a silent one delays no other."""
+        async with trio.open_nursery() as nursery:
+            for seed in self._seeds:
+                nursery.start_soon(self._keep_asking, seed)
+
+    async def _keep_asking(self, seed: str) -> None:
+        outage, name = Outage(), self._server.id
+        while True:
+            now = self._server.statistics()
+            self._has_been_member |= bool(now.cluster_id)
+            try:
+                if now.leader is None and not now.removed:
+                    await self._ask(seed)
+            except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
+                why = str(error)
+                if self._server.leader is None and outage.failed(why, trio.current_time()):
+                    text = "%(server)s cannot join through %(address)s, and keeps trying: %(error)s"
+                    log_event(WARNING, "join_failed", text, server=name, address=seed, error=why)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def _ask(self, seed: str) -> None:
+        """Tell the links where the members are, and add this server if it is new."""
+        cluster = KnownCluster([seed])
+        cluster.id = self._server.statistics().cluster_id
+        answers = await greet_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
+        ((address, greeting),) = answers.items()
+        if not isinstance(greeting, Greeting):
+            raise ConnectionError(greeting)
+        if not greeting.server or not greeting.members.cluster_id:
+            raise ConnectionError("that server belongs to no cluster yet")
+        own_address = await self._links.announcer.address_towards(greeting.server, address)
+        if greeting.leader is not None:  # otherwise the addresses that it stores may be outdated
+            cluster.learn(greeting.members)
+        for known, name in (cluster.names | {address: greeting.server}).items():
+            self._links.look_for(name, known)
+        async with self._adding:
+            if not self._has_been_member:
+                await self._add_itself(seed, format_address(own_address))
+                self._has_been_member = True
+
+    async def _add_itself(self, seed: str, address: str) -> None:
+        name = self._server.id
+        async with connect(seed, tls=self._links.tls) as client:
+            members = (await client.status()).members
+            if name in members.everyone:
+                return  # it has lost its disk, and the leader sends it the data again
+            for owner in (owner for owner, stored in members.addresses if stored == address):
+                raise ConfigError(
+                    f"{address} is the address of the member {owner}. To take its place, start "
+                    f"this server with the name {owner} and an empty directory"
+                )
+            await client.add_member(name, address)
+        text = "%(server)s has joined the cluster at %(address)s, and votes when it has caught up"
+        log_event(INFO, "joined", text, server=name, address=seed)
