@@ -153,6 +153,7 @@ def test_a_runbook_leads_where_it_says(deployment, story):
     """Every command succeeds, and what was written before is there at every server after it."""
     settings = (ROOT / "deploy" / "kv.toml").read_text()
     (deployment.home / "etc" / "kv.toml").write_text(deployment.place(settings))
+    deployment.run("quorum secret > /etc/kv/site.key")
     deployment.run(
         f"{commands()['Runbooks']}\nsystemctl enable --now kv@n1 kv@n2 kv@n3; ready 10.0.0.3"
     )

@@ -6,6 +6,7 @@ The hosts are network namespaces. Each test runs again as a program inside new n
 from __future__ import annotations
 
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -51,6 +52,8 @@ class Site:
 
     def __init__(self, folder):
         create_network()
+        self.secret_file = folder / "site.key"
+        self.secret_file.write_text(run_quorum("secret").stdout)
         self.folder = folder
         self.servers = [Host(name, number, folder) for number, name in enumerate(NAMES, 1)]
         self.client = Host("web", 10, folder)
@@ -75,7 +78,7 @@ class Site:
         """Start a Raft server on each of the three hosts."""
         members = ",".join(f"{one.name}={host_of(one)}:7000" for one in self.servers)
         for one in self.servers:
-            one.python(PROGRAMS, "server", one.name, members)
+            one.python(PROGRAMS, "server", one.name, members, self.secret_file)
 
     def _answer(self, port):
         while True:
@@ -104,6 +107,12 @@ def _dns_answer(query, names):
     return response.to_wire()
 
 
+def run_quorum(*arguments):
+    """Run the command `quorum` outside the hosts, as an operator's machine would."""
+    line = [sys.executable, "-m", "quorum", *map(str, arguments)]
+    return subprocess.run(line, capture_output=True, text=True, check=False)
+
+
 def expect(text, *hosts, times=1):
     """Wait until each host has printed the text, from now on."""
     before = {one: one.output.count(text) for one in hosts}
@@ -116,6 +125,63 @@ def expect(text, *hosts, times=1):
 def expect_writes(*hosts):
     """Wait for two writes at each host: the first may have been acknowledged before a fault."""
     expect("wrote", *hosts, times=2)
+
+
+def set_up_with_one_secret(site, command, address_option, *first_options):
+    """Type one command on each machine. Type it again on one that has lost its disk."""
+    ann, _, cem = site.servers
+    first, secret = f"{ann.ip}:7000", f"--secret-file={site.secret_file}"
+
+    def start(host):
+        words = command.format(name=host.name).split()
+        own = first_options if host is ann else ("--join", first)
+        host.python("-m", *words, secret, address_option, f"{host.ip}:7000", *own)
+
+    def is_whole():
+        return "can lose 1 server" in run_quorum("status", first, secret).stdout
+
+    for host in site.servers:
+        start(host)
+    assert wait_until(is_whole, SECONDS_MAX)
+    cem.kill()
+    shutil.rmtree(cem.folder / "data")
+    start(cem)
+    assert wait_until(is_whole, SECONDS_MAX)
+    assert "the same secret" in run_quorum("status", first).stderr
+    assert 0 == run_quorum("backup", "save", first, site.folder / "backup", secret).returncode
+
+
+def expect_refusal_without_secret(host, command):
+    assert 1 == host.python("-m", *command.split(), "--listen", f"{host.ip}:7000").wait(SECONDS_MAX)
+    assert "quorum secret > site.key" in host.output
+
+
+@isolated
+def test_a_class_needs_one_secret_and_one_command_for_each_machine(site):
+    command = "quorum serve quorum.batteries:Counter --data-dir data"
+    expect_refusal_without_secret(site.servers[0], command)
+    set_up_with_one_secret(site, command, "--listen")
+    site.servers[0].kill()
+    site.client.python(PROGRAMS, "client", f"{site.servers[1].ip}:7000", 15, site.secret_file)
+    expect_writes(site.client)
+
+
+@isolated
+def test_sqlite_needs_one_secret_and_one_command_for_each_machine(site):
+    command = "quorum_sqlite serve --data-dir data"
+    expect_refusal_without_secret(site.servers[0], command)
+    set_up_with_one_secret(site, command, "--listen")
+    listen, seed = f"{site.client.ip}:7000", f"{site.servers[1].ip}:7000"
+    site.client.python(PROGRAMS, "database", listen, seed, site.secret_file)
+    expect("wrote", site.client)
+
+
+@isolated
+def test_a_registry_needs_one_secret_and_one_command_for_each_machine(site):
+    command = "catalog_agent agent --server --data-dir data --name {name}"
+    set_up_with_one_secret(site, command, "--bind", "--bootstrap-expect=1")
+    options = f"--agent={site.servers[1].ip}:7000", f"--secret-file={site.secret_file}"
+    assert 0 == site.client.python("-m", "catalog_agent", "members", *options).wait(SECONDS_MAX)
 
 
 @isolated
@@ -188,7 +254,9 @@ def test_raft_works_while_the_first_name_server_is_silent(site):
     """Each lookup takes longer than a connection may take, and longer than the client's timeout."""
     site.silence_first_name_server()
     site.start_cluster()
-    site.client.python(PROGRAMS, "client", ",".join(f"{name}.shop:7000" for name in NAMES), 3)
+    site.client.python(
+        PROGRAMS, "client", ",".join(f"{name}.shop:7000" for name in NAMES), 3, site.secret_file
+    )
     expect_writes(*site.servers, site.client)
 
 
@@ -200,7 +268,7 @@ def test_a_client_returns_to_its_load_balancer(site):
     site.start_cluster(lambda one: one.ip)
     process = balancer.python(PROGRAMS, "load_balancer", site.servers[0].ip)
     expect_writes(*site.servers)
-    client.python(PROGRAMS, "client", f"{balancer.ip}:7000", 5)
+    client.python(PROGRAMS, "client", f"{balancer.ip}:7000", 5, site.secret_file)
     expect_writes(client)
     before = len(client.output)
     for _ in range(3):

@@ -1,0 +1,61 @@
+"""One secret closes the gossip, the Raft connections and the requests of a registry."""
+
+from __future__ import annotations
+
+import pytest
+
+import catalog
+import quorum
+from benchmarks.cluster import free_ports
+from catalog.cluster.keyring import load_keyring
+from catalog.cluster.requests import ChangeKeyring, KeyAction
+from catalog.config.open_ports import agent_warnings
+from quorumkit.secret import new_secret
+from tests.quorum.net.helpers import wait_until
+
+OLD, NEW = new_secret(), new_secret()
+
+
+def server(name, **settings):
+    raft = quorum.Config(election_timeout=0.3)
+    return catalog.open_catalog(catalog.AgentConfig(name, server=True, raft=raft, **settings))
+
+
+@pytest.fixture
+def address():
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+async def test_servers_and_clients_work_together_while_the_secret_is_replaced(address):
+    both = f"{NEW}\n{OLD}"
+    async with (
+        server("ann", bind=address, bootstrap_expect=2, secret=f"{OLD}\n{NEW}"),
+        server("bob", bind="127.0.0.1:0", bootstrap_expect=2, join=address, secret=both) as bob,
+        catalog.connect(address, secret=OLD) as client,
+        quorum.connect(address, secret=both) as operator,
+    ):
+        await client.register(catalog.Service("web", port=80))
+        assert 1 == len((await bob.lookup("web")).instances)
+        assert ("ann", "bob") == (await operator.status()).members.voters
+        with pytest.raises(ValueError, match="come from the secret"):
+            await client.ask(ChangeKeyring(KeyAction.ROTATE, bytes(32)))
+
+
+@pytest.mark.parametrize("theirs", [OLD, None, f"{OLD}\n{NEW}"], ids=["wrong", "none", "retired"])
+async def test_a_stranger_is_refused_and_both_ends_say_why(address, caplog, theirs):
+    async with server("ann", bind=address, bootstrap_expect=1, secret=NEW) as ann:
+        with pytest.raises(catalog.NoServers, match="secret"):
+            async with catalog.connect(address, secret=theirs):
+                pass
+        await wait_until(lambda: any("secret" in line for line in caplog.messages))
+        with pytest.raises(catalog.StartError, match="secret"):
+            async with server("eve", bind="127.0.0.1:0", join=address, secret=theirs):
+                pass
+        assert ["ann"] == [member.name for member in await ann.members()]
+
+
+def test_the_secret_replaces_the_gossip_keys_and_is_kept_nowhere(tmp_path):
+    config = catalog.AgentConfig("ann", bind="10.0.0.1:8300", data_dir=tmp_path, secret=NEW)
+    assert load_keyring(config).primary != load_keyring(config, wan=True).primary
+    assert [] == [*agent_warnings(config), *tmp_path.iterdir()]
+    assert NEW not in f"{config!r} {config.trust()!r}"

@@ -1,0 +1,113 @@
+"""Servers with `join` add themselves, and never found a cluster."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+import quorum
+from quorum.batteries import Counter
+from quorum.remote import joining
+from quorum.settings import load_settings
+from quorumkit.secret import new_secret
+from tests.quorum.net.helpers import wait_until
+from tests.quorum.trio.site import NAMES, QUICK, Site
+
+
+@pytest.fixture
+async def site(nursery, tmp_path, monkeypatch):
+    monkeypatch.setenv("QUORUM_SECRET", new_secret())
+    monkeypatch.setattr(joining, "RETRY_SECONDS", 0.05)
+    return Site(nursery, tmp_path)
+
+
+async def start(site, name, **settings):
+    """Let n1 found a cluster, or another server join n1."""
+    first = site.members["n1"]
+    usual = {"members": {"n1": first}} if name == "n1" else {"members": None, "join": first}
+    await site.start(name, **{"listen": site.members[name], **usual, **settings})
+
+
+async def grow(site):
+    for name in reversed(NAMES):
+        await start(site, name)
+    await site.wait_whole(site.members)
+
+
+async def test_two_servers_join_at_once_and_found_nothing_before(site, caplog):
+    """They are a majority of `members`, and their first seed never answers."""
+    seeds = [site.free.pop(), site.members["n1"]]
+    founders = {name: site.members[name] for name in ("n2", "n3")}
+    await site.start("n2", "n3", members=founders, join=seeds)
+    await wait_until(lambda: "n3 cannot join through" in caplog.text)
+    assert () == site.running["n2"].server.statistics().members.voters
+    await start(site, "n1")
+    await site.wait_whole(site.members)
+    assert NAMES == site.running["n1"].server.statistics().members.voters
+
+
+async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_address(site):
+    await grow(site)
+    for disk, address in [("n3", None), ("empty", None), ("moved", site.free.pop())]:
+        await site.stop("n3")
+        site.members["n3"] = address or site.members["n3"]
+        await start(site, "n3", disk=disk)
+        await site.wait_whole(site.members)
+
+
+async def test_servers_that_have_all_moved_find_each_other_through_one_seed(site):
+    await grow(site)
+    await site.stop(*NAMES)
+    site.members = {name: site.free.pop() for name in NAMES}
+    await grow(site)
+
+
+async def test_a_removed_server_stays_out(site):
+    """It was removed while it was down, so at its start it does not know."""
+    await grow(site)
+    await site.stop("n3")
+    await site.running["n1"].server.remove_member("n3")
+    await start(site, "n3")
+    await wait_until(lambda: site.running["n3"].server.statistics().removed)
+    await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
+
+
+async def test_a_server_that_listens_everywhere_joins_with_the_address_that_it_calls_from(site):
+    await start(site, "n1")
+    await start(site, "n2", listen=site.members["n2"].replace("127.0.0.1", "0.0.0.0"))
+    await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
+
+
+async def test_a_server_of_another_application_is_not_added(site, caplog):
+    await start(site, "n1")
+    await site.running["n1"].do(Counter.add, 1)
+    await start(site, "n2", cluster="other")
+    await wait_until(lambda: "n2 cannot join through" in caplog.text)
+    await site.wait_whole({"n1": site.members["n1"]})
+
+
+async def test_a_server_without_a_name_keeps_that_of_its_first_address(site):
+    """It is one of `serve_and_connect`, whose client needs the secret too."""
+    await start(site, "n1")
+    first, moved = site.members["n2"], site.free.pop()
+    settings = {"directory": site.home / "new", "join": site.members["n1"], "raft": QUICK}
+    with pytest.raises(quorum.ConfigError, match="name is missing"):
+        load_settings(listen="0.0.0.0:7000", **settings)
+    for address in (first, moved):
+        async with quorum.serve_and_connect(Counter(), listen=address, **settings) as client:
+            await site.wait_whole({"n1": site.members["n1"], first: address})
+            await client.do(Counter.add, 1)
+
+
+async def test_changes_of_the_members_wait_for_each_other(site):
+    """Each server is asked at the same moment, so all expect the same configuration."""
+    await site.found()
+    async with trio.open_nursery() as nursery:
+        for name, replica in site.running.items():
+            nursery.start_soon(replica.server.add_member, f"after {name}", site.free.pop())
+    await wait_until(lambda: len(site.running["n1"].server.statistics().members.learners) == 3)
+
+
+def test_an_unset_variable_as_seed_founds_no_cluster():
+    with pytest.raises(quorum.ConfigError, match="join is empty"):
+        load_settings(directory="data", cluster="shop", listen="127.0.0.1:7000", join="")

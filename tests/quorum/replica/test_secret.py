@@ -1,0 +1,188 @@
+"""One secret closes a cluster, and a new cluster outside loopback must be closed."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+import quorum
+from quorum.batteries import Counter
+from quorum.cli.app import main
+from quorum.net import client_port, tcp
+from quorum.net.framing import MAGIC, PREFIX
+from quorum.net.tls import SecretTls
+from quorum.remote import protocol
+from quorum.settings import load_settings
+from quorumkit.addresses import parse_address
+from quorumkit.secret import new_secret
+from tests.quorum.net.helpers import wait_until
+from tests.quorum.trio.site import NAMES, Site
+
+OLD, NEW = new_secret(), new_secret()
+MISMATCHES = {
+    "wrong": (NEW, OLD),
+    "missing": (NEW, None),
+    "retired": (NEW, f"{OLD}\n{NEW}"),
+    "unexpected": (None, NEW),
+}
+"""The secrets of a server and of its caller."""
+
+
+@pytest.fixture
+async def site(nursery, tmp_path):
+    return Site(nursery, tmp_path)
+
+
+async def start_alone(site, secret):
+    """Start n1 as a cluster by itself, and return its address."""
+    await site.start("n1", members="n1=127.0.0.1:0", secret=secret)
+    await site.running["n1"].do(Counter.add, 1)
+    return site.running["n1"].server._loop.links.address
+
+
+async def wait_blames_secret(caplog, server, event):
+    def has_said_so():
+        lines = [one for one in caplog.records if getattr(one, "event", "") == event]
+        return any(one.server == server and "secret" in one.getMessage() for one in lines)
+
+    await wait_until(has_said_so)
+
+
+@pytest.mark.parametrize("mismatch", MISMATCHES)
+async def test_a_stranger_is_refused_and_both_ends_say_why(site, caplog, mismatch):
+    """It comes as a client with each kind of request, as a joiner, and as a fellow founder."""
+    ours, theirs = MISMATCHES[mismatch]
+    address = await start_alone(site, ours)
+
+    async def refused(request, *arguments):
+        with pytest.raises(quorum.Unavailable, match="secret"):
+            await request(*arguments)
+
+    async with (
+        quorum.connect(address, secret=theirs, timeout=1) as client,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(refused, client.do, Counter.add, 1)
+        nursery.start_soon(refused, client.read, Counter.get)
+        nursery.start_soon(refused, anext, client.watch(Counter.get))
+        nursery.start_soon(refused, client.status)
+        nursery.start_soon(refused, client.add_member, "stranger", "127.0.0.1:1")
+        nursery.start_soon(refused, client.backup, site.home / "backup")
+    await wait_blames_secret(caplog, "n1", "client_refused")
+
+    await site.start("n2", members=None, listen="127.0.0.1:0", join=address, secret=theirs)
+    await wait_blames_secret(caplog, "n2", "join_failed")
+    await site.start("n3", members={"n1": address, "n3": site.members["n3"]}, secret=theirs)
+    await wait_blames_secret(caplog, "n3", "unreachable")
+    await wait_blames_secret(caplog, "n1", "connection_closed")
+    assert 1 == await site.running["n1"].read(Counter.get)
+    assert ("n1",) == site.running["n1"].server.statistics().members.everyone
+
+
+@pytest.mark.parametrize("secret", [None, OLD], ids=["no certificate", "another secret"])
+async def test_a_stranger_that_trusts_any_server_gets_no_answer(site, secret):
+    address = await start_alone(site, NEW)
+    context = SecretTls(secret).client_context() if secret else ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    async with await trio.open_tcp_stream(*parse_address(address)) as raw:
+        await raw.send_all(PREFIX + MAGIC)
+        with suppress(trio.BrokenResourceError):
+            stream = trio.SSLStream(raw, context)
+            await stream.send_all(protocol.pack(0, "hello", *protocol.VERSIONS))
+            assert b"" == await stream.receive_some()
+
+
+async def test_broken_and_stalled_handshakes_end_and_the_cluster_serves(site, monkeypatch):
+    for module in (tcp, client_port):
+        monkeypatch.setattr(module, "HANDSHAKE_TIMEOUT", 0.5)
+    address = await start_alone(site, NEW)
+
+    async def send_and_wait_for_end(data):
+        async with await trio.open_tcp_stream(*parse_address(address)) as stream:
+            await stream.send_all(data)
+            with suppress(trio.BrokenResourceError):
+                while await stream.receive_some():
+                    pass
+
+    async with trio.open_nursery() as nursery:
+        for start in (MAGIC, PREFIX + MAGIC):
+            for rest in (b"", b"\x16\x03\x01\x02", b"\x16\x03\x01\x00\x04junk"):
+                nursery.start_soon(send_and_wait_for_end, start + rest)
+    async with quorum.connect(address, secret=NEW) as client:
+        assert 2 == await client.do(Counter.add, 1)
+
+
+async def test_the_secret_is_replaced_without_an_outage(site):
+    await site.start(*NAMES, secret=OLD)
+    await site.wait_whole(site.members)
+    for secret in (f"{OLD}\n{NEW}", f"{NEW}\n{OLD}", NEW):
+        for name in NAMES:
+            await site.stop(name)
+            await site.wait_whole(site.members)
+            await site.start(name, secret=secret)
+            await site.wait_whole(site.members)
+    async with quorum.connect(site.members.values(), secret=OLD, timeout=1) as client:
+        with pytest.raises(quorum.Unavailable, match="another secret"):
+            await client.read(Counter.get)
+
+
+async def test_the_commands_take_the_secret_and_nothing_shows_it(
+    site, capsys, caplog, tmp_path_factory
+):
+    caplog.set_level(logging.DEBUG)
+    assert 0 == main(["secret"])
+    secret, file = capsys.readouterr().out, tmp_path_factory.mktemp("etc") / "site.key"
+    file.write_text(secret)
+    at = await start_alone(site, secret)
+    backup = ["backup", "save", at, str(site.home / "backup")]
+    for command in (["status", at], ["members", at, "list"], backup):
+        assert 0 == await trio.to_thread.run_sync(main, [*command, f"--secret-file={file}"])
+    await site.stop("n1")
+    settings = load_settings(directory="data", cluster="shop", secret=secret)
+    digits = secret.split("-")[2]
+    assert digits not in f"{caplog.text} {capsys.readouterr()} {settings!r}"
+    files = [path for path in site.home.rglob("*") if path.is_file()]
+    assert not any(digits.encode() in path.read_bytes() for path in files)
+
+
+def test_either_form_of_the_secret_replaces_the_other_from_a_weaker_source(tmp_path, monkeypatch):
+    (tmp_path / "shop.toml").write_text('secret_file = "site.key"')
+    monkeypatch.setenv("QUORUM_SECRET", OLD)
+    load = partial(load_settings, tmp_path / "shop.toml", directory="data", cluster="shop")
+    found = [(one.secret, one.secret_file) for one in (load(), load(secret_file="other.key"))]
+    assert [(OLD, None), (None, "other.key")] == found
+
+
+async def test_a_new_cluster_outside_loopback_is_closed_and_an_old_one_warned(
+    tmp_path, monkeypatch, caplog
+):
+    async def serve():
+        async with quorum.serve(Counter(), directory=tmp_path, listen="0.0.0.0:0") as counter:
+            await counter.do(Counter.add, 1)
+
+    monkeypatch.setenv("QUORUM_INSECURE", "0")
+    for _ in range(2):  # the first attempt must not make it an old cluster
+        with pytest.raises(quorum.ConfigError, match=r"quorum secret > site.key.*INSECURE=1"):
+            await serve()
+    monkeypatch.setenv("QUORUM_INSECURE", "1")
+    await serve()
+    assert "without a secret" not in caplog.text
+    monkeypatch.delenv("QUORUM_INSECURE")
+    await serve()
+    assert "without a secret" in caplog.text
+
+
+async def test_a_server_of_an_open_cluster_is_only_warned_after_losing_its_disk(site, caplog):
+    everywhere = site.members["n3"].replace("127.0.0.1", "0.0.0.0")
+    with pytest.raises(quorum.ConfigError, match="outside loopback"):
+        await site.start("n3", listen=everywhere)
+    await site.found()
+    await site.stop("n3")
+    await site.start("n3", disk="empty", listen=everywhere)
+    await site.wait_whole(site.members)
+    assert "without a secret" in caplog.text
