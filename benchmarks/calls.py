@@ -1,6 +1,6 @@
 """`do` and `read` from asyncio, beside etcd and PySyncObj; then raw proposals.
 
-    python -m benchmarks [--only do,read,propose] [--plot calls.svg]
+    python -m benchmarks [--only do,read,propose] [--secret] [--plot calls.svg]
 
 Three durable servers on loopback keep a dict with 1,000 keys and values of 128 bytes. Each caller
 has one call in flight. The callers are in the leader's process, in a follower's, or in a process of
@@ -24,10 +24,11 @@ from importlib.util import find_spec
 from itertools import groupby
 from pathlib import Path
 from statistics import median
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from benchmarks import store
 from benchmarks.cluster import OURS, go_peer, python_peer
@@ -42,6 +43,7 @@ from quorum.bench.show import (
     duration_text,
     numbers,
 )
+from quorumkit.secret import FILE_VARIABLE, new_secret
 
 WARM_UP = 0.25
 """The time before each measurement, as a part of it."""
@@ -103,6 +105,26 @@ def main(argv: list[str] | None = None) -> None:
     options = parse_options(argv)
     missing = missing_peers()
     chosen = [one for one in routes(missing) if one.name.split()[0].rstrip(",") in options.only]
+    with TemporaryDirectory() as folder:
+        if options.secret:
+            file = Path(folder, "site.key")
+            file.write_text(new_secret())
+            chosen, missing = [with_secret(route, file) for route in chosen], {}
+        report(chosen, missing, options)
+
+
+def with_secret(route: Route, file: Path) -> Route:
+    """Return a route that has the secret in this file. Its peer is the same route without."""
+    side, argv = route.ours, route.ours.program.argv
+    closed = evolve(side.program, argv=("env", f"{FILE_VARIABLE}={file}", *argv))
+    plain = evolve(side.program, name="no secret")
+    return Route(route.name, evolve(side, program=closed), [evolve(side, program=plain)])
+
+
+def report(
+    chosen: Sequence[Route], missing: Mapping[str, str], options: argparse.Namespace
+) -> None:
+    """Measure these routes, and print the table."""
     print(f"This takes about {duration_text(estimate(chosen, options))}.", file=sys.stderr)
     for name, advice in missing.items():
         print(f"{name} is left out: {advice}.", file=sys.stderr)
@@ -115,6 +137,7 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--only", type=lambda text: text.split(","), default="do,read,propose")
     parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
+    parser.add_argument("--secret", action="store_true", help="with a secret, beside none")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=0.5, help="measured in each run")
     options = parser.parse_args(argv)

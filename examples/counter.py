@@ -1,5 +1,6 @@
 """A replicated counter, as you would run it on three machines.
 
+    export QUORUM_SECRET_FILE=site.key          # from `quorum secret`, the same on all machines
     python counter.py ann /var/lib/counter ann=10.0.0.1:7000,bob=10.0.0.2:7000,...
 
 and likewise as bob and as cem. Each adds the numbers that it reads, a line each, and prints the

@@ -6,7 +6,8 @@
     curl -X PUT -d green 10.0.0.1:8080/keys/color      any server will do
     curl 10.0.0.2:8080/keys/color
 
-It needs `pip install hypercorn starlette prometheus-client`, and `httpx` for the client.
+It needs `pip install hypercorn starlette prometheus-client cryptography`, and `httpx` for the
+client. The secret in kv.toml closes only the port of Raft, so keep that of HTTP private.
 The runbooks of docs/operations.md and docs/restores.md operate it.
 
 Prints:
