@@ -21,7 +21,9 @@ from quorum.batteries import Counter
 
 async def serve(name: str, members: str) -> None:
     """Run a server, which announces its leadership in the words that etcd uses."""
-    async with quorum.serve(Counter(), name=name, directory="data", members=members) as replica:
+    async with quorum.serve(
+        Counter(), name=name, directory="data", members=members, insecure=True
+    ) as replica:
         seen = None
         while True:
             seen = await replica.server.wait_role_change(seen)

@@ -104,7 +104,7 @@ def _why_no_leader(statistics: Statistics) -> str:
             f"{statistics.awaited_cluster}. If a majority has lost its data, the survivors say "
             f"so, and one of them needs `quorum recover`"
         )
-    if statistics.searching and statistics.members.voters:
+    if statistics.searching:
         return (
             "this server has no data, and waits to hear from the other members whether a cluster "
             "exists: start all of them. The log names those that it cannot reach"

@@ -82,11 +82,11 @@ async def join_cluster(
         if trio.current_time() >= give_up and len(gossip.members) == 1:
             raise StartError(
                 f"no agent answers at {where}: start an agent there first, and see that its "
-                f"cluster is {config.cluster!r} and its data centre {config.datacenter!r} "
-                f"({problem})"
+                f"cluster is {config.cluster!r} and its data centre {config.datacenter!r}, and "
+                f"that both have the same secret, if any ({problem})"
             )
         if outage.failed(problem, trio.current_time()):
-            text = "no agent answers yet at %(seeds)s; trying again (%(error)s)"
+            text = "no agent answers yet at %(seeds)s, or its secret differs; trying again (%(error)s)"
             log_event(INFO, "join_waits", text, seeds=where, error=problem)
         await trio.sleep(RETRY_SECONDS)
 

@@ -97,22 +97,6 @@ class StoredKeyring(rumor.Keyring):
             ) from error
 
 
-class SecretKeyring(rumor.Keyring):
-    """The keys that a secret yields. They cannot be changed, because a restart would undo that."""
-
-    def __init__(self, secret: str, *, wan: bool) -> None:
-        from quorumkit.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
-
-        self._derived = derive_keys(secret, "WAN gossip" if wan else "gossip")
-        super().__init__(*self._derived)
-
-    def install(self, key: bytes) -> None:
-        """Refuse any other key, so that no agent can begin to use one."""
-        if key not in self._derived:
-            raise rumor.ConfigError("the gossip keys come from the secret: replace that instead")
-        super().install(key)
-
-
 def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | None:
     """Return the keys of an agent, or those between data centres; `None`: gossip is not encrypted.
 
@@ -124,7 +108,9 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
     encrypt = None if text is None else base64.b64decode(text)
     try:
         if secret := config.read_secret():
-            return SecretKeyring(secret, wan=wan)
+            from quorumkit.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+
+            return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
         if config.data_dir is None:
             return None if encrypt is None else rumor.Keyring(encrypt)
         name, remedy = FILE_WAN if wan else FILE, "restore it, or delete it"
@@ -148,7 +134,9 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         raise StartError(f"gossip has no keys: {error}") from error
 
 
-async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport:
+async def change_keys(
+    gossip: rumor.Agent, request: ChangeKeyring, config: AgentConfig
+) -> KeysReport:
     """List or change the keys of a gossip pool.
 
     Raises:
@@ -156,6 +144,8 @@ async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport
         Unavailable: some agents are out of reach; the request can be repeated.
 
     """
+    if request.action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
+        raise ValueError("the gossip keys come from the secret: replace that instead")
     failed = (name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD)
     if request.may_lock_out:
         refuse_lockout(failed)

@@ -175,7 +175,7 @@ class Requests:
     async def _change_keys(self, request: ChangeKeyring) -> KeysReport:
         if request.wan:
             await NoDatacenters().ask(request)
-        return await change_keys(self._membership.gossip, request)
+        return await change_keys(self._membership.gossip, request, self._membership.config)
 
 
 class NoDatacenters:

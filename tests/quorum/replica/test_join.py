@@ -55,6 +55,14 @@ async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_addre
         await site.wait_whole(site.members)
 
 
+async def test_the_founder_becomes_a_joiner_too(site):
+    await grow(site)
+    for disk in ("n1", "empty"):
+        await site.stop("n1")
+        await start(site, "n1", disk=disk, members=None, join=site.members["n2"])
+        await site.wait_whole(site.members)
+
+
 async def test_servers_that_have_all_moved_find_each_other_through_one_seed(site):
     await grow(site)
     await site.stop(*NAMES)
@@ -68,7 +76,9 @@ async def test_a_removed_server_stays_out(site):
     await site.stop("n3")
     await site.running["n1"].server.remove_member("n3")
     await start(site, "n3")
-    await wait_until(lambda: site.running["n3"].server.statistics().removed)
+    server = site.running["n3"].server
+    await wait_until(lambda: server.statistics().removed or server.leader)
+    assert server.leader is None
     await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
 
 

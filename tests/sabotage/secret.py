@@ -1,0 +1,45 @@
+"""Broken rules of a cluster's secret, and of servers that join."""
+
+from __future__ import annotations
+
+import ssl
+
+from attrs import evolve
+
+from quorum.remote.joining import Joiner
+from quorum.settings import Settings
+from quorumkit.secret_keys import SecretCertificates
+from tests.sabotage.rows import Named, broken
+
+SECRET = "tests/quorum/replica/test_secret.py::"
+JOIN = "tests/quorum/replica/test_join.py::"
+
+
+@broken(Named(SECRET + "test_a_stranger_that_trusts_any_server_gets_no_answer"))
+def caller_needs_no_secret(patch):
+    """Only the server proves that it has the secret."""
+
+    def sabotaged(certificates):
+        certificates._server.verify_mode = ssl.CERT_OPTIONAL
+        return certificates._server
+
+    patch.setattr(SecretCertificates, "server_context", sabotaged)
+
+
+@broken(Named(JOIN + "test_two_servers_join_at_once_and_found_nothing_before"))
+def joiner_founds_cluster(patch):
+    """A server that is among the `members` is a founder, although it has `join`."""
+    parts = Settings.parts
+    patch.setattr(Settings, "parts", lambda self, **rest: parts(evolve(self, join=()), **rest))
+
+
+@broken(Named(JOIN + "test_a_removed_server_stays_out"))
+def removed_server_joins_again(patch):
+    """A server adds itself although it has data."""
+    ask = Joiner._ask
+
+    async def sabotaged(joiner, seed):
+        joiner._has_been_member = False
+        await ask(joiner, seed)
+
+    patch.setattr(Joiner, "_ask", sabotaged)
