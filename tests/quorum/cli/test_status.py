@@ -125,7 +125,7 @@ def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, memb
     async def answers(*_):
         return {(name, 7000): greeting(name) for name in members.everyone}
 
-    monkeypatch.setattr(status, "_ask_all", answers)
+    monkeypatch.setattr(status, "greet_all", answers)
     main(["status", "a:7000"])
 
     *_, before, last = capsys.readouterr().out.splitlines()

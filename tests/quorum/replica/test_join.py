@@ -74,7 +74,8 @@ async def test_a_removed_server_stays_out(site):
     """It was removed while it was down, so at its start it does not know."""
     await grow(site)
     await site.stop("n3")
-    await site.running["n1"].server.remove_member("n3")
+    async with quorum.connect(site.members["n1"]) as operator:
+        await operator.remove_member("n3")
     await start(site, "n3")
     server = site.running["n3"].server
     await wait_until(lambda: server.statistics().removed or server.leader)
@@ -109,13 +110,19 @@ async def test_a_server_without_a_name_keeps_that_of_its_first_address(site):
             await client.do(Counter.add, 1)
 
 
-async def test_changes_of_the_members_wait_for_each_other(site):
-    """Each server is asked at the same moment, so all expect the same configuration."""
-    await site.found()
+async def test_changes_of_the_members_wait_for_each_other(cluster, autojump_clock):
+    """All are asked for at the same moment, so they expect the same configuration."""
+    await cluster.start()
+    leader = await cluster.leader()
+    moving, leaving = cluster.followers(leader)
+    await trio.sleep(1)
     async with trio.open_nursery() as nursery:
-        for name, replica in site.running.items():
-            nursery.start_soon(replica.server.add_member, f"after {name}", site.free.pop())
-    await wait_until(lambda: len(site.running["n1"].server.statistics().members.learners) == 3)
+        nursery.start_soon(moving.replace_member, moving.id, moving.id, "10.0.0.2:7000")
+        nursery.start_soon(moving.add_member, "new", "10.0.0.4:7000")
+        nursery.start_soon(leader.remove_member, leaving.id)
+    members = leader.statistics().members
+    assert {leader.id, moving.id, "new"} == set(members.everyone)
+    assert "10.0.0.2:7000" == dict(members.addresses)[moving.id]
 
 
 def test_an_unset_variable_as_seed_founds_no_cluster():
