@@ -70,16 +70,23 @@ async def test_servers_that_have_all_moved_find_each_other_through_one_seed(site
     await grow(site)
 
 
-async def test_a_removed_server_stays_out(site):
+async def test_a_removed_server_stays_out(site, monkeypatch):
     """It was removed while it was down, so at its start it does not know."""
     await grow(site)
     await site.stop("n3")
     async with quorum.connect(site.members["n1"]) as operator:
         await operator.remove_member("n3")
-    await start(site, "n3")
-    server = site.running["n3"].server
-    await wait_until(lambda: server.statistics().removed or server.leader)
-    assert server.leader is None
+        ask, has_asked = joining.Joiner._ask, trio.Event()
+
+        async def ask_and_tell(joiner, seed):
+            await ask(joiner, seed)
+            if joiner._server.id == "n3":
+                has_asked.set()
+
+        monkeypatch.setattr(joining.Joiner, "_ask", ask_and_tell)
+        await start(site, "n3")
+        await wait_until(has_asked.is_set)
+        assert ("n1", "n2") == (await operator.status()).members.everyone
     await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
 
 
