@@ -120,7 +120,8 @@ def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, memb
 
     def greeting(name):
         known = evolve(members, cluster_id="other" if name == "x" else "ours")
-        return Greeting(known, name, "a", why_not_ready="" if name in ready else "it is behind")
+        why = "" if name in ready else "it is behind"
+        return Greeting(known, name, "a", has_room=True, release="", why_not_ready=why)
 
     async def answers(*_):
         return {(name, 7000): greeting(name) for name in members.everyone}
