@@ -3,13 +3,9 @@
 import asyncio
 import logging
 import signal
-import sqlite3
 import sys
 import time
 from contextlib import suppress
-from pathlib import Path
-
-import psutil
 
 from quorum import ProposalError, blocking
 from quorum.batteries import Counter
@@ -39,17 +35,6 @@ def client(servers, timeout, secret_file):
         servers.split(","), timeout=float(timeout), secret_file=secret_file
     ) as counter:
         keep_writing(counter)
-
-
-def database(listen, seed, secret_file):
-    """Run a SQLite server as a child process, and write through it."""
-    import quorum_sqlite  # noqa: PLC0415 - the other programs start faster without it
-
-    secret = Path(secret_file).read_text()
-    with quorum_sqlite.serve(directory="data", listen=listen, join=seed, secret=secret):
-        assert not any(secret in "".join(one.cmdline()) for one in psutil.Process().children())
-        sqlite3.connect("data", timeout=60).execute("CREATE TABLE orders (item)")
-        print("wrote")
 
 
 def agent(name, bind, *join):

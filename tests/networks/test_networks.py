@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 
@@ -28,8 +29,6 @@ SECONDS_MAX = 90
 NAMES = ("ann", "bob", "cem")
 SILENT_NAME_SERVER = "10.9.0.253"
 
-SCENARIOS = {}
-
 
 def isolated(scenario):
     """Make a test of a function that takes a `Site`."""
@@ -38,12 +37,12 @@ def isolated(scenario):
         if problem := obstacle():
             pytest.skip(problem)
         line = [*ISOLATED, sys.executable, "-m", "tests.networks.test_networks"]
-        line += [scenario.__name__, tmp_path]
+        line += [f"{scenario.__module__}:{scenario.__name__}.scenario", tmp_path]
         done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
         logs = [f"{log.parent.name}: {log.read_text()[-1500:]}" for log in tmp_path.glob("*/log")]
         assert done.returncode == 0, "\n".join([done.stderr, *logs])
 
-    SCENARIOS[scenario.__name__], test.__doc__ = scenario, scenario.__doc__
+    vars(test)["scenario"], test.__doc__ = scenario, scenario.__doc__
     return test
 
 
@@ -167,24 +166,6 @@ def test_a_class_needs_one_secret_and_one_command_for_each_machine(site):
 
 
 @isolated
-def test_sqlite_needs_one_secret_and_one_command_for_each_machine(site):
-    command = "quorum_sqlite serve --data-dir data"
-    expect_refusal_without_secret(site.servers[0], command)
-    set_up_with_one_secret(site, command, "--listen")
-    listen, seed = f"{site.client.ip}:7000", f"{site.servers[1].ip}:7000"
-    site.client.python(PROGRAMS, "database", listen, seed, site.secret_file)
-    expect("wrote", site.client)
-
-
-@isolated
-def test_a_registry_needs_one_secret_and_one_command_for_each_machine(site):
-    command = "catalog_agent agent --server --data-dir data --name {name}"
-    set_up_with_one_secret(site, command, "--bind", "--bootstrap-expect=1")
-    options = f"--agent={site.servers[1].ip}:7000", f"--secret-file={site.secret_file}"
-    assert 0 == site.client.python("-m", "catalog_agent", "members", *options).wait(SECONDS_MAX)
-
-
-@isolated
 def test_servers_start_whatever_their_own_names_mean(site):
     """One name means loopback, as on Debian; one is stale; and one is not known yet."""
     ann = site.servers[0]
@@ -285,4 +266,4 @@ def test_a_client_returns_to_its_load_balancer(site):
 
 
 if __name__ == "__main__":
-    SCENARIOS[sys.argv[1]](Site(Path(sys.argv[2])))
+    resolve_name(sys.argv[1])(Site(Path(sys.argv[2])))
