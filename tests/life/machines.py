@@ -15,8 +15,11 @@ from typing import Any
 import psutil
 from attrs import Factory, define, field, frozen
 
+from quorumkit.secret import new_secret
 from tests.life.waiting import PATIENCE, Failure, NotYet, wait_until
 
+SECRET = new_secret()
+"""All servers, workers and commands have this secret."""
 SERVER_PORT = 7000
 WEB_PORT = 8000
 WORKERS = 2
@@ -143,6 +146,8 @@ class Machine:
     """The folder of the release that is installed here."""
     members: dict[str, str] = field(factory=dict)
     """The addresses of the servers by name, as this machine's settings have them."""
+    join: str = ""
+    """The address through which its server joins, if it is no founder."""
     server: Service = Factory(lambda self: Service(self.folder / "server.log"), takes_self=True)
     web: Service = Factory(lambda self: Service(self.folder / "web.log"), takes_self=True)
 

@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from tests.life.kinds.kind import Kind
 from tests.life.load import Batch, Load, Orders
-from tests.life.machines import Machine, Shell, append_line
+from tests.life.machines import SECRET, Machine, Shell, append_line
 from tests.life.waiting import NotYet, wait_until
 
 T = TypeVar("T")
@@ -107,7 +107,7 @@ class Site:
 
     def _shell(self, machine: Machine) -> Shell:
         """Return the environment of each server, worker and command on a machine."""
-        return Shell(machine.code, self.kind.variables(machine))
+        return Shell(machine.code, {"QUORUM_SECRET": SECRET, **self.kind.variables(machine)})
 
     # What the operator waits for
 

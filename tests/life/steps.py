@@ -220,8 +220,8 @@ def _open_shop(site: Site, *founders: Machine) -> None:
 
 def _add(site: Site, new: Machine, member: Machine) -> None:
     site.say(f"{new} joins {member} with an empty directory.")
+    new.join = member.address
     site.start(new)
-    site.kind.add_server(new, member, site.run)
     site.wait_ready()
 
 

@@ -13,7 +13,6 @@ from typing import TypeAlias
 
 from tests.life.load import Batch, Orders
 from tests.life.machines import WEB_PORT, WORKERS, Machine
-from tests.life.waiting import PATIENCE
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -62,10 +61,6 @@ class Kind(ABC):
     def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing
         """Prepare a new cluster for the first workers."""
 
-    def add_server(self, new: Machine, member: Machine, run: Run) -> None:
-        """Make a member of a server that was started with an empty directory."""
-        run(member, f"quorum members --timeout {PATIENCE} {member.address} add {new} {new.address}")
-
 
 def serve_options(machine: Machine) -> str:
     """Return the options that `quorum serve` and `quorum-sqlite serve` have in common."""
@@ -75,6 +70,8 @@ def serve_options(machine: Machine) -> str:
         options += f" --name {machine} --members {members}"
     if machine.members.get(machine.name) != machine.address:
         options += f" --listen {machine.address}"
+    if machine.join:
+        options += f" --join {machine.join}"
     return options
 
 

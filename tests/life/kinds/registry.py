@@ -9,7 +9,7 @@ from catalog.blocking import connect_node
 from examples import warehouse
 from tests.life.kinds.kind import Kind, Run, replace_once, uvicorn_command
 from tests.life.load import Batch, Orders
-from tests.life.machines import WORKERS, Machine
+from tests.life.machines import SECRET, WORKERS, Machine
 from tests.life.waiting import NotYet
 
 NEW_COMMAND = """\
@@ -49,12 +49,9 @@ class Registry(Kind):
     def variables(self, machine: Machine) -> dict[str, str]:
         return {"CATALOG_AGENT": machine.address}
 
-    def add_server(self, new: Machine, member: Machine, run: Run) -> None:
-        """Do nothing, because the servers of a registry join by themselves."""
-
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         try:
-            with connect_node(machine.address) as registry:
+            with connect_node(machine.address, secret=SECRET) as registry:
                 orders = registry.read(warehouse.Orders(), consistency=Consistency.STALE)
         except CatalogError as error:
             raise NotYet(f"{machine} does not list its orders: {error}") from None

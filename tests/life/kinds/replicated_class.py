@@ -9,7 +9,7 @@ from quorum import ProposalError
 from quorum.blocking import connect
 from tests.life.kinds.kind import Kind, Run, replace_once, serve_options, uvicorn_command
 from tests.life.load import Batch, Orders
-from tests.life.machines import Machine
+from tests.life.machines import SECRET, Machine
 from tests.life.waiting import NotYet
 
 ORDERS_PER_PAGE = 2500
@@ -53,7 +53,7 @@ class ReplicatedClass(Kind):
         while True:
             try:
                 # Each page has its own client, because a busy one moves to the leader.
-                with connect(machine.address) as shop:
+                with connect(machine.address, secret=SECRET) as shop:
                     page = shop.read(Shop.page, len(orders), ORDERS_PER_PAGE)
             except ProposalError as error:
                 raise NotYet(f"{machine} does not list its orders: {error}") from None
