@@ -86,7 +86,9 @@ async def join_cluster(
                 f"that both have the same secret, if any ({problem})"
             )
         if outage.failed(problem, trio.current_time()):
-            text = "no agent answers yet at %(seeds)s, or its secret differs; trying again (%(error)s)"
+            text = (
+                "no agent answers yet at %(seeds)s, or its secret differs; trying again (%(error)s)"
+            )
             log_event(INFO, "join_waits", text, seeds=where, error=problem)
         await trio.sleep(RETRY_SECONDS)
 
