@@ -6,7 +6,8 @@ One address is enough, because that server names the others. Each server answers
 this also works without a leader. A release is the version of the class, and a checksum of its types
 and commands: servers with the same code and the same version of Python show the same one.
 
-The last line says how many servers the cluster can lose now. Only voters that are ready count.
+The last line says how many servers the cluster can lose now. Only voters count that are ready, and
+that reach each other.
 
 The exit status is 0 if all members are ready, 1 if one is not, and 2 for invalid arguments.
 """
@@ -110,5 +111,17 @@ def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
         return name, address, role, "-", f"no answer: {answer.server} has this address"
     if members.cluster_id and answer.members.cluster_id not in ("", members.cluster_id):
         return name, address, role, answer.release, "not ready: it belongs to another cluster"
-    readiness = f"not ready: {answer.why_not_ready}" if answer.why_not_ready else _READY
+    readiness = _describe_readiness(answer, answers)
     return name, address, "leader" if answer.leader == name else role, answer.release, readiness
+
+
+def _describe_readiness(greeting: Greeting, answers: Answers) -> str:
+    """Count only one of two followers that reach just the leader: they cannot elect another."""
+    if greeting.why_not_ready:
+        return f"not ready: {greeting.why_not_ready}"
+    for other in answers.values():
+        if isinstance(other, Greeting) and not other.why_not_ready:
+            is_cut = other.server in greeting.unconnected and greeting.server in other.unconnected
+            if is_cut and other.server < greeting.server:
+                return f"no connection with {other.server}: check the network between the two"
+    return _READY

@@ -61,6 +61,11 @@ class Announcer:
                 peer.is_wanted = True
                 self._dial(peer)
 
+    def unconnected_voters(self) -> list[NodeId]:
+        """Return the voters that `call_members` does not reach; none if it is not in use."""
+        voters = self._members.voters if self._members.addresses else ()
+        return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
+
     def probe_members(self, nursery: trio.Nursery) -> None:
         """Begin to probe each member that has announced another address than the stored one."""
         for name in self._members.everyone:

@@ -376,6 +376,8 @@ class TcpLinks:
             if hello.purpose is Purpose.PROBE:
                 await self.announcer.answer_probe(stream, reader)
                 return
+            if hello.identity.server_id and hello == self._hello(hello.purpose):
+                return  # this server has called itself, at an address that a peer had before
             if caller == self.id:
                 raise ProtocolError("it has our own name: give each server a unique name")
             if hello.purpose is Purpose.SNAPSHOT:

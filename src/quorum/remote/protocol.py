@@ -17,7 +17,7 @@ With it, both ends offer their versions (`quorumkit.versions`). Later releases m
 
     request  [0, "hello", oldest, newest, ...]
     result   [oldest, newest, members, the server's name, its leader, whether it has room,
-              its release, why it is not ready, ...]
+              its release, why it is not ready, the voters that it does not reach, ...]
 
 The leader is None if the server is behind. A client moves to the leader only if that has room,
 which means half of `CLIENTS_MAX`.

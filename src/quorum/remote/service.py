@@ -198,7 +198,7 @@ class Service:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
                 leader = None if self._why_behind() else server.leader
                 has_room = self._clients <= client_port.CLIENTS_MAX // 2
-                status = self._release, check(server.statistics()).why
+                status = self._release, check(server.statistics()).why, self._unconnected()
                 return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
             case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
                 return await server.propose(envelope)
@@ -236,6 +236,10 @@ class Service:
         await trio.lowlevel.checkpoint()  # lets a watch begin that has arrived at the same time
         if scope := self._watches.get((connection, number)):
             scope.cancel()
+
+    def _unconnected(self) -> list[str]:
+        links = self._links
+        return links.announcer.unconnected_voters() if isinstance(links, TcpLinks) else []
 
     def _members(self) -> bytes:
         """Encode the members for a client, with the addresses that only the links know."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 import trustme
@@ -10,6 +12,7 @@ import quorum
 from quorum import Members
 from quorum.backup import restore
 from quorum.batteries import Counter
+from quorum.cli.app import main
 from tests.quorum.trio.site import NAMES, QUICK, Site
 
 
@@ -52,7 +55,7 @@ async def test_a_server_returns_at_a_new_address(site, disk, host):
 
 
 @pytest.mark.parametrize("are_swapped", [False, True])
-async def test_a_site_that_has_moved_survives_a_new_disk_and_any_server(site, are_swapped):
+async def test_a_site_that_has_moved_survives_a_new_disk_and_any_server(site, are_swapped, caplog):
     """The new disk makes the leader write configurations, which must not bring old addresses."""
     await site.found()
     await site.stop(*NAMES)
@@ -64,6 +67,7 @@ async def test_a_site_that_has_moved_survives_a_new_disk_and_any_server(site, ar
     await site.start("n3")
     await site.wait_whole(site.members)
     await site.lose_each_in_turn(site.members)
+    assert "it has our own name" not in caplog.text  # a server may have dialled itself
 
 
 async def test_a_learner_that_has_moved_is_found(site):
@@ -131,3 +135,34 @@ async def test_a_backup_is_restored_at_another_address(site):
     await site.start("n4", listen=second)
     await site.running["n1"].server.add_member("n4", second)
     await site.wait_whole({"n1": first, "n4": second})
+
+
+async def test_status_does_not_count_on_followers_that_reach_only_the_leader(
+    site, monkeypatch, capsys
+):
+    """All three are ready, but a firewall would keep n2 and n3 from electing another leader."""
+    introduce = quorum.TcpLinks._introduce
+
+    async def firewall(links, name, *arguments):
+        if {links.id, name} == {"n2", "n3"}:
+            raise ConnectionError("blocked")
+        return await introduce(links, name, *arguments)
+
+    async def wait_for_status(*phrases):
+        with trio.fail_after(60):
+            output = ""
+            while not all(phrase in output for phrase in phrases):
+                leader = site.running[site.running["n1"].server.leader or "n1"]
+                with suppress(quorum.QuorumError):  # only n1 can lead all three
+                    await leader.server.transfer_leadership("n1")
+                await trio.to_thread.run_sync(main, ["status", site.members["n1"]])
+                output = capsys.readouterr().out
+
+    await site.found()
+    await site.stop("n3")
+    monkeypatch.setattr(quorum.TcpLinks, "_introduce", firewall)
+    await site.start("n3")
+    await wait_for_status("no connection with n2", "can lose 0 servers")
+
+    monkeypatch.undo()
+    await wait_for_status("can lose 1 server")

@@ -58,6 +58,8 @@ class Greeting:
     release: str
     why_not_ready: str
     """For `quorum status`: the server's release in words, and `Readiness.why`."""
+    unconnected: tuple[NodeId, ...] = ()
+    """The voters that the server does not reach. One of 0.4 or of a registry names none."""
 
     @property
     def is_behind(self) -> bool:
@@ -189,8 +191,10 @@ def _read_greeting(result: object) -> Greeting:
         case _:
             raise ProtocolError("its handshake is invalid")
     match rest:
-        case [str(server), str() | None as leader, bool(room), str(release), str(why), *_]:
-            return Greeting(Members.from_bytes(members), server, leader, room, release, why)
+        case [str(server), str() | None as leader, bool(room), str(release), str(why), *added]:
+            unconnected = tuple(added[0]) if added and isinstance(added[0], list) else ()
+            known = Members.from_bytes(members)
+            return Greeting(known, server, leader, room, release, why, unconnected)
         case _:
             raise ProtocolError("its release of quorumkit is too old: upgrade it to 0.4 first")
 
