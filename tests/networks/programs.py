@@ -21,15 +21,19 @@ def keep_writing(counter):
         time.sleep(0.2)
 
 
-def server(name, members):
+def server(name, members, secret_file):
     """Run a Raft server, which writes all the time."""
-    with blocking.serve(Counter(), name=name, directory="data", members=members) as counter:
+    with blocking.serve(
+        Counter(), name=name, directory="data", members=members, secret_file=secret_file
+    ) as counter:
         keep_writing(counter)
 
 
-def client(servers, timeout):
+def client(servers, timeout, secret_file):
     """Run a client of Raft servers, which writes all the time."""
-    with blocking.connect(servers.split(","), timeout=float(timeout)) as counter:
+    with blocking.connect(
+        servers.split(","), timeout=float(timeout), secret_file=secret_file
+    ) as counter:
         keep_writing(counter)
 
 

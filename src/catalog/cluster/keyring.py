@@ -107,6 +107,10 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
     text = config.encrypt_wan if wan else config.encrypt
     encrypt = None if text is None else base64.b64decode(text)
     try:
+        if secret := config.read_secret():
+            from quorumkit.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+
+            return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
         if config.data_dir is None:
             return None if encrypt is None else rumor.Keyring(encrypt)
         name, remedy = FILE_WAN if wan else FILE, "restore it, or delete it"
@@ -130,7 +134,9 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         raise StartError(f"gossip has no keys: {error}") from error
 
 
-async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport:
+async def change_keys(
+    gossip: rumor.Agent, request: ChangeKeyring, config: AgentConfig
+) -> KeysReport:
     """List or change the keys of a gossip pool.
 
     Raises:
@@ -138,6 +144,8 @@ async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport
         Unavailable: some agents are out of reach; the request can be repeated.
 
     """
+    if request.action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
+        raise ValueError("the gossip keys come from the secret: replace that instead")
     failed = (name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD)
     if request.may_lock_out:
         refuse_lockout(failed)

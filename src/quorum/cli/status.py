@@ -6,7 +6,8 @@ One address is enough, because that server names the others. Each server answers
 this also works without a leader. A release is the version of the class, and a checksum of its types
 and code: servers with the same files, or the same `__release__`, show the same one.
 
-The last line says how many servers the cluster can lose now. Only voters that are ready count.
+The last line says how many servers the cluster can lose now. Only voters count that are ready, and
+that reach each other.
 
 The exit status is 0 if all members are ready, 1 if one is not, and 2 for invalid arguments.
 """
@@ -15,8 +16,7 @@ from __future__ import annotations
 
 import sys
 from argparse import ArgumentParser, Namespace
-from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -24,16 +24,13 @@ from quorum.cli.options import add_servers, tls_of
 from quorum.core.extensions.redundancy import TWO_VOTERS
 from quorum.core.messages import Members, NodeId
 from quorum.errors import QuorumError, Unavailable
-from quorum.net.tls import Tls
 from quorum.remote.core.cluster import KnownCluster
 from quorum.remote.core.connection import Greeting
-from quorum.remote.greeting import ask_greeting
-from quorumkit.addresses import Address, address_list, format_address
+from quorum.remote.greetings import Answers, greet_all
+from quorumkit.addresses import address_list, format_address
 
 TIMEOUT: Final = 3.0
 
-Answers: TypeAlias = dict[Address, Greeting | str]
-"""The greeting of each server that was asked, or the reason why there is none."""
 
 _READY: Final = "ready"
 
@@ -81,7 +78,7 @@ async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
     """Ask the given servers for the members, and then all other members; return a row for each."""
     cluster = KnownCluster(address_list(options.servers))
     tls = tls_of(options)
-    answers = await _ask_all(cluster.names, cluster, tls, options.timeout)
+    answers = await greet_all(cluster.names, cluster, tls, options.timeout)
     greetings = [each for each in answers.values() if isinstance(each, Greeting)]
     if not greetings:
         raise Unavailable("; ".join(f"{format_address(at)}: {why}" for at, why in answers.items()))
@@ -89,28 +86,13 @@ async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
     if not members.everyone:
         raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
     cluster.learn(members)
-    answers |= await _ask_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
+    answers |= await greet_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
     return members, [_row(name, members, answers) for name in members.everyone]
 
 
 def _authority(greeting: Greeting) -> tuple[bool, bool]:
     """Prefer the members that a server with a leader names."""
     return greeting.leader is not None, bool(greeting.members.everyone)
-
-
-async def _ask_all(
-    addresses: Iterable[Address], cluster: KnownCluster, tls: Tls | None, seconds: float
-) -> Answers:
-    answers: Answers = dict.fromkeys(addresses, f"nothing came within {seconds:g} s")
-
-    async def ask(address: Address) -> None:
-        answers[address] = await ask_greeting(address, cluster, tls)
-
-    with trio.move_on_after(seconds):
-        async with trio.open_nursery() as nursery:
-            for address in answers:
-                nursery.start_soon(ask, address)
-    return answers
 
 
 def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
@@ -129,5 +111,17 @@ def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
         return name, address, role, "-", f"no answer: {answer.server} has this address"
     if members.cluster_id and answer.members.cluster_id not in ("", members.cluster_id):
         return name, address, role, answer.release, "not ready: it belongs to another cluster"
-    readiness = f"not ready: {answer.why_not_ready}" if answer.why_not_ready else _READY
+    readiness = _describe_readiness(answer, answers)
     return name, address, "leader" if answer.leader == name else role, answer.release, readiness
+
+
+def _describe_readiness(greeting: Greeting, answers: Answers) -> str:
+    """Count only one of two followers that reach just the leader: they cannot elect another."""
+    if greeting.why_not_ready:
+        return f"not ready: {greeting.why_not_ready}"
+    for other in answers.values():
+        if isinstance(other, Greeting) and not other.why_not_ready:
+            is_cut = other.server in greeting.unconnected and greeting.server in other.unconnected
+            if is_cut and other.server < greeting.server:
+                return f"no connection with {other.server}: check the network between the two"
+    return _READY

@@ -61,6 +61,11 @@ class Announcer:
                 peer.is_wanted = True
                 self._dial(peer)
 
+    def unconnected_voters(self) -> list[NodeId]:
+        """Return the voters that `call_members` does not reach; none if it is not in use."""
+        voters = self._members.voters if self._members.addresses else ()
+        return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
+
     def probe_members(self, nursery: trio.Nursery) -> None:
         """Begin to probe each member that has announced another address than the stored one."""
         for name in self._members.everyone:
@@ -83,6 +88,15 @@ class Announcer:
         stored = self._stored_address()
         chosen = self.own.choose(stored)
         return format_address(chosen) if chosen and chosen != stored else None
+
+    async def address_towards(self, name: NodeId, address: Address) -> Address:
+        """Return the address at which a peer probably reaches this server, which is no member yet.
+
+        Raise `DialError` unless that peer accepts this server, as one of another cluster would not.
+        """
+        async with await self._open_probe(name, "", address) as stream:
+            raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+            return candidates(self.announcement, None, seen_at=raw.socket.getsockname()[0])[0]
 
     def _stored_address(self) -> Address | None:
         with suppress(KeyError, ValueError):
