@@ -38,7 +38,7 @@ class CompileExtension(BuildHookInterface):
             "-mcpu=baseline",
         ]
         source = Path(LIBRARY).with_name("vfs.c")
-        options = ["-std=gnu11", "-O2", "-Wall", "-shared", "-fPIC"]
+        options = ["-std=gnu11", "-O2", "-Wall", "-shared", "-fPIC", "-pthread"]
         command = [*compiler, *options, "-o", LIBRARY, str(source), "-ldl"]
         subprocess.run(command, cwd=self.root, check=True)  # noqa: S603 - the builder's compiler
         platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")

@@ -48,8 +48,8 @@ def read(db: sqlite3.Connection) -> None:
 
 def repeat(action) -> None:
     while True:
-        with suppress(sqlite3.OperationalError):  # a wiped server has no socket for a while
-            db = sqlite3.connect(f"file:{sys.argv[1]}?mode=rw", uri=True, timeout=0)
+        with suppress(sqlite3.OperationalError):
+            db = sqlite3.connect(sys.argv[1], timeout=0)
             while True:
                 action(db)
                 time.sleep(0.05)

@@ -56,9 +56,9 @@ def rows_of(db: sqlite3.Connection) -> dict[str, list[str]]:
 class Cluster(ExitStack):
     """Its servers run `faulty_server`, which gets `faults`. With `relays`, `isolated` works."""
 
-    def __init__(self, top: Path, names=NAMES, *, options=(), faults="", relays=False) -> None:
+    def __init__(self, top: Path, names=NAMES, *, faults="", relays=False) -> None:
         super().__init__()
-        self.top, self.names, self.options, self.faults = top, names, options, faults
+        self.top, self.names, self.faults = top, names, faults
         self.ports = dict(zip((*names, "new"), free_ports(len(names) + 1), strict=True))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.isolated: str | None = None
@@ -98,8 +98,11 @@ class Cluster(ExitStack):
         return int(listener.getsockname()[1])
 
     def path(self, name: str) -> Path:
-        """The directory has the name that diskcache gives to its database."""
+        """Return the name of the database, which is the one that diskcache uses."""
         return self.top / name / "cache.db"
+
+    def directory(self, name: str) -> Path:
+        return self.top / name / "data"
 
     def address(self, name: str) -> str:
         return f"127.0.0.1:{self.ports[name]}"
@@ -108,15 +111,15 @@ class Cluster(ExitStack):
         for name in names:
             command = [
                 *(sys.executable, "-m", "apps.sqlite.tests.faulty_server", self.faults, "serve"),
-                *(f"--name={name}", f"--data-dir={self.path(name)}", "--log-level=WARNING"),
+                *(f"--name={name}", f"--data-dir={self.directory(name)}", "--log-level=WARNING"),
                 *(f"--members={self._members}", f"--listen={self.address(name)}"),
-                *(self.options or [f"--idle-timeout={PATIENCE}"]),
+                f"--database={self.path(name)}",
             ]
             environment = os.environ | {"QUORUM_RAFT_ELECTION_TIMEOUT": "1"}
             self.processes[name] = subprocess.Popen(command, cwd=ROOT, env=environment)
             self.callback(self.kill, name)
         wait_until(
-            lambda: all((self.path(name) / "state" / SOCKET_NAME).exists() for name in names)
+            lambda: all((self.directory(name) / "state" / SOCKET_NAME).exists() for name in names)
         )
 
     def kill(self, name: str) -> None:

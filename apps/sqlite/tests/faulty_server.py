@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import sys
 from collections import defaultdict, deque
 from pathlib import Path
@@ -28,6 +29,10 @@ def short_waits() -> None:
 
 def patient_stop() -> None:
     patch(server, "FINISH_SECONDS_MAX", 120)
+
+
+def few_files() -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (160, 160))
 
 
 def late_entries() -> None:

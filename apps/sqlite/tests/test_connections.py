@@ -8,7 +8,7 @@ import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from importlib.util import find_spec
 
 import pytest
@@ -113,19 +113,54 @@ def test_an_open_cursor_survives_the_commits_of_its_connection(db):
 
 
 def test_a_writer_waits_for_its_timeout_and_a_dead_one_for_nothing(cluster, db):
-    """The idle timeout of these servers is too long to help."""
+    """The dead one has forked a child, which lives on."""
     code = "import sqlite3, sys, quorum_sqlite\ndb = sqlite3.connect(sys.argv[1], timeout=120)\n"
-    code += "db.execute('INSERT INTO t VALUES (1)'); print(flush=True); input()"
+    code += "db.execute('INSERT INTO t VALUES (1)')\n"
+    code += "import os\nif os.fork(): print(flush=True)\nsys.stdin.read()"
     command = [sys.executable, "-c", code, str(cluster.path("ann"))]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
         worker.stdout.readline()
         impatient = cluster.connect("ann", timeout=0.1)
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             impatient.execute("INSERT INTO t VALUES (2)")
-        assert reason(impatient)
+        assert f"process {worker.pid}" in reason(impatient) or sys.platform != "linux"
         worker.kill()
-    cluster.connect("ann", timeout=60).execute("INSERT INTO t VALUES (3)")
+        cluster.connect("ann", timeout=60).execute("INSERT INTO t VALUES (3)")
     assert values(db) == [3]
+
+
+def test_a_transaction_goes_on_after_its_first_write_has_met_a_lock(cluster, db):
+    """It holds nobody up meanwhile."""
+    impatient = cluster.connect("bob", timeout=0.5)
+    impatient.executescript("BEGIN; SELECT * FROM sqlite_master")
+    db.execute("BEGIN IMMEDIATE")
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        impatient.execute("INSERT INTO t VALUES (1)")
+    assert values(impatient) == []
+    db.rollback()
+    db.executescript("BEGIN IMMEDIATE; ROLLBACK")
+    impatient.execute("INSERT INTO t VALUES (1)")
+    impatient.commit()
+    assert values(db) == [1]
+
+
+@pytest.mark.parametrize("journal", ["WAL", "OFF", "MEMORY", "PERSIST"])
+@pytest.mark.parametrize("locking", ["NORMAL", "EXCLUSIVE"])
+def test_no_pragma_keeps_a_commit_from_the_cluster(cluster, db, locking, journal):
+    """Pragmas of the main database also change an attached one, whose VFS does not see them."""
+    confirmed = []
+    with closing(sqlite3.connect(":memory:", isolation_level=None, timeout=120)) as other:
+        other.execute("ATTACH ? AS cluster", (str(cluster.path("bob")),))
+        with suppress(sqlite3.OperationalError):
+            other.executescript(f"PRAGMA locking_mode = {locking}; PRAGMA journal_mode = {journal}")
+        for value in range(4):
+            with suppress(sqlite3.OperationalError):
+                other.execute("INSERT INTO t VALUES (?)", (value,))
+                confirmed.append(value)
+        assert values(db) == confirmed
+    assert len(confirmed) == 4 or locking == "EXCLUSIVE"
+    assert not os.path.lexists(f"{cluster.path('bob')}-wal")
+    cluster.assert_equal()
 
 
 def test_a_forked_worker_can_use_the_connection_of_its_parent(cluster, db):
@@ -182,7 +217,7 @@ def test_no_exception_of_a_signal_handler_is_swallowed(db):
 
 def test_a_read_only_root_is_enough(cluster, db):
     """Only the server's directory is writable, and it takes journals, sorts and `VACUUM`."""
-    directory = cluster.path("bob")
+    directory = cluster.directory("bob")
     mounts = f"mount --bind {directory} {directory} && mount -o remount,bind,ro /"
     isolated = ["unshare", "--map-root-user", "--mount", "sh", "-c", mounts + ' && exec "$@"', "-"]
     if sys.platform != "linux" or subprocess.run([*isolated, "true"], check=False).returncode:
@@ -192,7 +227,9 @@ def test_a_read_only_root_is_enough(cluster, db):
         "FROM n LIMIT 300) INSERT INTO t SELECT randomblob(10000) FROM n; "
         "CREATE INDEX i ON t (a); VACUUM''')"
     )
-    subprocess.run([*isolated, sys.executable, "-c", code, directory], cwd="/", check=True)
+    subprocess.run(
+        [*isolated, sys.executable, "-c", code, cluster.path("bob")], cwd="/", check=True
+    )
     assert len(values(db)) == 301
 
 

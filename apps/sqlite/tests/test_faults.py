@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import socket
 import sqlite3
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from importlib.util import find_spec
 from itertools import count
 from threading import Event
@@ -29,7 +30,9 @@ from apps.sqlite.tests.cluster import (
     wait_until,
 )
 from quorum import blocking
-from quorum_sqlite import is_outcome_unknown
+from quorum.cli.app import main as quorum_command
+from quorum_sqlite import cli, is_outcome_unknown, ordinary_files
+from quorum_sqlite.protocol import SOCKET_NAME
 
 pytestmark = pytest.mark.long
 
@@ -128,7 +131,7 @@ def power_cut(cluster, name):
 @contextmanager
 def wipe(cluster, name):
     cluster.kill(name)
-    shutil.rmtree(cluster.path(name))
+    shutil.rmtree(cluster.directory(name))
     yield
     cluster.start(name)
     cluster.connect(name).execute("PRAGMA user_version = 2")
@@ -186,6 +189,7 @@ def test_a_log_that_is_not_synced_is_detected(tmp_path):
         for name in NAMES:
             cluster.kill(name)
             cluster.path(name).with_name("no-sync").unlink()
+            (cluster.directory(name) / "state" / "redo").unlink()  # it is not synced either
         cluster.start(*NAMES)
         bank.wait_for_work()
         with pytest.raises(AssertionError, match="a commit was lost"):
@@ -204,21 +208,6 @@ def test_a_server_that_is_told_to_stop_lets_open_transactions_end(tmp_path):
         assert cluster.processes["ann"].wait(PATIENCE) == 0
         cluster.start("ann")
         assert db.execute("SELECT * FROM t").fetchall() == [(1,)]
-
-
-def test_a_long_transaction_that_stays_in_the_cache_is_not_idle(tmp_path):
-    """Like Django's `loaddata`, it inserts small rows for longer than the idle timeout."""
-    options = ["--idle-timeout=2"]
-    with Cluster(tmp_path, ("ann",), options=options) as cluster, ThreadPoolExecutor() as pool:
-        db, other = cluster.connect("ann"), cluster.connect("ann", check_same_thread=False)
-        db.executescript("CREATE TABLE t (a); BEGIN IMMEDIATE")
-        waiting = pool.submit(other.execute, "INSERT INTO t VALUES ('other')")
-        for number in range(80):
-            db.execute("INSERT INTO t VALUES (?)", (number,))
-            time.sleep(0.05)
-        db.commit()
-        waiting.result()
-        assert db.execute("SELECT count(*) FROM t").fetchone() == (81,)
 
 
 def test_an_unknown_outcome_can_be_told_from_a_failure(tmp_path):
@@ -242,26 +231,44 @@ def test_an_unknown_outcome_can_be_told_from_a_failure(tmp_path):
         wait_until(lambda: db.execute("SELECT * FROM t").fetchall() == [(1,)])
 
 
-def test_an_idle_writer_and_a_dead_server_lose_their_turn(tmp_path):
-    """The idle transaction is rolled back, whether a writer of its own or another server waits."""
-    with Cluster(tmp_path, options=["--idle-timeout=1"]) as cluster:
-        idle = cluster.connect("ann")
-        idle.execute("CREATE TABLE t (a)")
-        for name in ("ann", "bob"):
-            idle.executescript("BEGIN; INSERT INTO t VALUES ('idle')")
-            cluster.connect(name).execute("INSERT INTO t VALUES (?)", (name,))
-            with pytest.raises(sqlite3.OperationalError, match="locked"):
-                idle.commit()
-            assert "idle for 1 s" in reason(idle)
+def test_a_writer_keeps_its_turn_through_an_election(tmp_path):
+    """The leader freezes, while a writer at the other follower waits."""
+    with Cluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
+        cluster.connect("ann").execute("CREATE TABLE t (a)")
+        leader = leader_of(cluster)
+        mine, other = (name for name in NAMES if name != leader)
+        db, waiter = cluster.connect(mine), cluster.connect(other, check_same_thread=False)
+        db.executescript("BEGIN; INSERT INTO t VALUES (1)")
+        waiting = pool.submit(waiter.execute, "INSERT INTO t VALUES (2)")
+        time.sleep(0.5)
+        with freeze(cluster, leader):
+            cluster.connect(other).execute("SELECT * FROM t").fetchall()
+            time.sleep(3)
+            db.commit()
+        waiting.result()
+        cluster.assert_equal()
 
-        idle.executescript("BEGIN; INSERT INTO t VALUES ('dead')")
+
+def test_a_stalled_server_and_a_dead_one_lose_their_turn(tmp_path):
+    """The commit reports no lock, because a program would repeat it, and believe in its success."""
+    with Cluster(tmp_path) as cluster:
+        db = cluster.connect("ann")
+        db.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES ('stalled')")
+        with freeze(cluster, "ann"):
+            cluster.connect("bob").execute("INSERT INTO t VALUES ('bob')")
+        with pytest.raises(sqlite3.OperationalError, match="disk I/O") as failed:
+            db.commit()
+        assert not is_outcome_unknown(failed.value)
+        assert "rolled back" in reason(db)
+
+        db.executescript("BEGIN; INSERT INTO t VALUES ('dead')")
         cluster.kill("ann")
         cluster.connect("cem").execute("INSERT INTO t VALUES ('cem')")
         with pytest.raises(sqlite3.OperationalError) as failed:
-            idle.commit()
+            db.commit()
         assert not is_outcome_unknown(failed.value)
         cluster.start("ann")
-        assert idle.execute("SELECT * FROM t").fetchall() == [("ann",), ("bob",), ("cem",)]
+        assert db.execute("SELECT * FROM t").fetchall() == [("bob",), ("cem",)]
 
 
 def test_a_damaged_page_is_repaired_from_another_server(tmp_path):
@@ -273,7 +280,7 @@ def test_a_damaged_page_is_repaired_from_another_server(tmp_path):
         )
         for _ in range(3):
             db.execute("INSERT INTO u VALUES (zeroblob(20000))")
-        file = cluster.path("bob") / "state" / "database"
+        file = cluster.directory("bob") / "state" / "database"
         wait_until(lambda: b"100 pears" in file.read_bytes())
         cluster.connect("bob").execute("SELECT count(*) FROM u").fetchall()
         with file.open("r+b") as stream:
@@ -339,7 +346,7 @@ def test_a_large_database_is_copied_to_a_new_server_under_writes(tmp_path, monke
         written = writes.result()
         assert new.execute("SELECT count(*) FROM small").fetchone() == (written,)
         assert new.execute("PRAGMA quick_check").fetchall() == [("ok",)]
-        assert list((cluster.path("new") / "state").glob("database-*")), "it got no snapshot"
+        assert list((cluster.directory("new") / "state").glob("database-*")), "it got no snapshot"
         sizes = [psutil.Process(each.pid).memory_info().rss for each in cluster.processes.values()]
         print(f"{written} writes, memory in MB: {[size >> 20 for size in sizes]}")
         assert max(sizes) < 400 << 20
@@ -350,7 +357,7 @@ def test_a_machine_is_replaced_at_a_new_address(tmp_path):
     with Cluster(tmp_path) as cluster:
         cluster.connect("ann").execute("CREATE TABLE orders (number)")
         cluster.kill("cem")
-        shutil.rmtree(cluster.path("cem"))
+        shutil.rmtree(cluster.directory("cem"))
         cluster.ports["cem"] = cluster.ports["new"]
         cluster.start("cem")
         with blocking.connect(cluster.address("ann")) as client:
@@ -358,3 +365,73 @@ def test_a_machine_is_replaced_at_a_new_address(tmp_path):
         cluster.assert_equal()
         cluster.kill("bob")
         assert [] == cluster.connect("cem").execute("SELECT * FROM orders").fetchall()
+
+
+@pytest.mark.parametrize("way", ["restore", "import", "new cluster"])
+def test_an_open_connection_notices_another_schema_after_the_state_went_back(tmp_path, way):
+    """The corrected migration has as many steps as the wrong one, whose index the worker knows."""
+    backup, export = str(tmp_path / "backup"), str(tmp_path / "export")
+    with Cluster(tmp_path, ("ann",)) as cluster:
+        worker, path = cluster.connect("ann"), str(cluster.path("ann"))
+        worker.execute("CREATE TABLE users (name, email)")
+        assert quorum_command(["backup", "save", cluster.address("ann"), backup]) == 0
+        assert cli.main(["export", path, export]) == 0
+        worker.execute("CREATE INDEX lookup ON users (name)")
+
+        if way != "import":
+            with kill(cluster, "ann"):
+                shutil.rmtree(cluster.directory("ann"))
+                if way == "restore":
+                    place = str(cluster.directory("ann")), "--name=ann", "--cluster=sqlite"
+                    assert quorum_command(["backup", "restore", backup, *place]) == 0
+        if way != "restore":
+            assert cli.main(["import", "--replace", export, path]) == 0
+        cluster.connect("ann").execute("CREATE INDEX lookup ON users (email)")
+
+        worker.execute("INSERT INTO users VALUES ('Bo', 'bo@example.org')")
+        cluster.assert_equal()
+
+
+def test_a_lone_survivor_shows_its_commits_or_fails(tmp_path, capsys, monkeypatch):
+    """After a crash it has them. If it is not sure of that, only `export` gets its rows."""
+    monkeypatch.setattr(ordinary_files, "EXPORT_TIMEOUT", 0)
+    with Cluster(tmp_path) as cluster:
+        cluster.connect("ann").execute("CREATE TABLE t AS SELECT 1")
+        reader = cluster.connect("ann", "stale=1")
+        assert reader.execute("SELECT * FROM t").fetchall() == [(1,)]
+        for name in NAMES:
+            cluster.kill(name)
+        cluster.start("ann")
+        assert reader.execute("SELECT * FROM t").fetchall() == [(1,)]
+
+        with kill(cluster, "ann"):
+            for name in ("complete", SOCKET_NAME):  # as on a new disk that has not caught up
+                (cluster.directory("ann") / "state" / name).unlink()
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            cluster.connect("ann", "stale=1", timeout=0).execute("SELECT * FROM t")
+        assert cli.main(["export", str(cluster.path("ann")), str(tmp_path / "copy")]) == 0
+        assert "may be behind" in capsys.readouterr().err
+        with closing(sqlite3.connect(tmp_path / "copy")) as copy:
+            assert copy.execute("SELECT * FROM t").fetchall() == [(1,)]
+
+        cluster.start("bob", "cem")
+        assert reader.execute("SELECT * FROM t").fetchall() == [(1,)]
+        cluster.assert_equal()
+
+
+def test_too_many_connections_are_refused(tmp_path, monkeypatch):
+    """The server keeps the files that a large commit needs, and later accepts connections again."""
+    with Cluster(tmp_path, ("ann",), faults="few_files") as cluster:
+        db, refused = cluster.connect("ann"), cluster.connect("ann", timeout=0)
+        db.execute("CREATE TABLE t (a)")
+        monkeypatch.chdir(cluster.directory("ann") / "state")
+        crowd = [cluster.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(160)]
+        for stream in crowd:
+            stream.connect(SOCKET_NAME)
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            refused.execute("SELECT * FROM t")
+        assert "too many connections" in reason(refused)
+        db.execute("INSERT INTO t VALUES (zeroblob(3000000))")
+        for stream in crowd:
+            stream.close()
+        cluster.assert_equal()

@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from importlib.util import find_spec
 
 import pytest
 
-from apps.sqlite.tests.cluster import rows_of, run_python
+from apps.sqlite.tests.cluster import ROOT, Cluster, rows_of, run_python
 
 pytestmark = pytest.mark.long
 
@@ -72,3 +73,20 @@ def test_djangos_own_tests_of_transactions_and_schemas_pass(cluster, tmp_path):
     print(done.stderr[-200:])
     assert "django_content_type" in rows_of(cluster.connect("cem"))
     cluster.assert_equal()
+
+
+@pytest.mark.skipif(
+    not (find_spec("test") and find_spec("test.test_sqlite3")),
+    reason="this Python was installed without its tests",
+)
+def test_cpythons_own_tests_have_the_results_that_they_have_on_a_file(tmp_path):
+    """A few of them fail on both, because they need the database that they have asked for."""
+    command = [sys.executable, str(ROOT / "apps" / "sqlite" / "tests" / "cpython_suite.py")]
+    with Cluster(tmp_path, ("ann",)) as cluster:
+        plain, replicated = (
+            set(subprocess.check_output([*command, path], cwd=tmp_path, text=True).splitlines())
+            for path in (tmp_path / "plain", cluster.path("ann"))
+        )
+        print(plain)
+        assert replicated == plain
+        cluster.assert_equal()

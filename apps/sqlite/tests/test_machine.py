@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from quorum import Entries, StorageError, UnsupportedFormat
 from quorum_sqlite import machine as machine_module
-from quorum_sqlite import pages
+from quorum_sqlite import pages, redo_log
 from quorum_sqlite.machine import PageMachine, Step
 from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, PageMap, differences, patched
 from quorum_sqlite.protocol import PAGE
@@ -29,8 +29,13 @@ def opened(directory) -> PageMachine:
     return machine
 
 
+def apply_entry(machine, payload: bytes) -> None:
+    machine.apply(Entries(next(INDEXES), (1,), (0,), b"\0", (payload,)))
+
+
 def apply(machine, *step) -> None:
-    machine.apply(Entries(next(INDEXES), (1,), (0,), b"\0", (cbor2.dumps(["ann", [step]]),)))
+    """Apply an entry of 0.4, which needs no turn."""
+    apply_entry(machine, cbor2.dumps(["ann", [step]]))
 
 
 def write(machine, base, id, texts, *, count=3, part=0, parts=1) -> None:
@@ -134,6 +139,7 @@ def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_pa
 
     def cut_power():
         copies.append(copy := shutil.copytree(machine.directory, tmp_path / str(len(copies))))
+        (copy / "redo").write_bytes(os.urandom(100))  # it is never synced
         for path in machine.directory.iterdir():
             for offset, size in unsynced.get(path.stat().st_ino, ()):
                 with (copy / path.name).open("r+b") as file:
@@ -205,3 +211,42 @@ def test_memory_does_not_grow_with_a_transaction(tmp_path, monkeypatch):
         tracemalloc.stop()
     assert peak < size * PAGE / 2
     assert (set(content(view)), set(content(machine.view()))) == ({b""}, {b"new"})
+
+
+@pytest.mark.parametrize("tail", [b"", b"torn", bytes(100), b"\xff" * 100], ids=len)
+def test_a_restart_restores_what_was_applied_after_the_checkpoint(tmp_path, tail):
+    """The log can be continued after a torn write."""
+    machine = opened(tmp_path)
+    write(machine, b"", b"1", {0: b"a"})
+    machine.sync(next(INDEXES))
+    write(machine, b"1", b"2", {1: b"b"})
+    with (tmp_path / "redo").open("ab") as file:
+        file.write(tail)
+    write(opened(tmp_path), b"2", b"3", {2: b"c"})
+    assert content(opened(tmp_path).view()) == [b"a", b"b", b"c"]
+
+
+def test_a_redo_log_from_before_the_checkpoint_is_ignored(tmp_path):
+    """The server has crashed before it could empty that log."""
+    machine = opened(tmp_path)
+    write(machine, b"", b"1", {0: b"a"})
+    old = (tmp_path / "redo").read_bytes()
+    machine.sync(index := next(INDEXES))
+    (tmp_path / "redo").write_bytes(old)
+    assert PageMachine().open(tmp_path) == index
+
+
+def test_a_server_knows_whether_it_may_have_lost_applied_entries(tmp_path, monkeypatch):
+    """A new disk or a power cut can lose them, but not a crash or an orderly reboot."""
+    monkeypatch.setattr(redo_log, "BOOT_ID", boot := tmp_path / "boot")
+    boot.write_text("first")
+    machine = opened(tmp_path)
+    assert not machine.redo_log.is_complete(last_index=0)
+    machine.redo_log.mark_complete()
+    assert opened(tmp_path).redo_log.is_complete(last_index=1)
+    boot.write_text("second")
+    opened(tmp_path).close()
+    assert not opened(tmp_path).redo_log.is_complete(last_index=1)
+    assert opened(tmp_path).redo_log.is_complete(last_index=0)
+    machine.close()
+    assert opened(tmp_path).redo_log.is_complete(last_index=1)

@@ -3,12 +3,12 @@
     import sqlite3, quorum_sqlite
 
     members = "ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000"
-    with quorum_sqlite.serve(name="ann", directory="data", members=members):
-        db = sqlite3.connect("data")
+    with quorum_sqlite.serve(name="ann", directory="data", database="shop.db", members=members):
+        db = sqlite3.connect("shop.db")
         with db:  # ends when a majority has stored the transaction
             db.execute("INSERT INTO orders VALUES (random(), datetime('now'))")
 
-Once this package is imported, the directory of a server on this machine is the name of a database.
+Once this package is imported, that file name leads to the server on this machine.
 Other databases are not affected. The guide is `docs/sqlite.md`.
 """
 
@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from quorum_sqlite.child import serve
 from quorum_sqlite.extension import load_extension
+from quorum_sqlite.names import declare
 from quorum_sqlite.protocol import OutcomeUnknown
 
-__all__ = ["is_outcome_unknown", "serve"]
+__all__ = ["declare", "is_outcome_unknown", "serve"]
 
 _UNKNOWN_CODES = (OutcomeUnknown.code, OutcomeUnknown.code & 0xFF)
 """Where pysqlite3 stands in for `sqlite3`, all I/O errors have one code. They count as unknown."""

@@ -26,7 +26,7 @@ def serve(
     cluster: str | None = None,
     file: str | Path | None = None,
     http: str | None = None,
-    idle_timeout: float | None = None,
+    database: str | Path | None = None,
 ) -> Iterator[None]:
     """Run this machine's server for as long as the `with` block. Statements wait for a leader.
 
@@ -38,8 +38,8 @@ def serve(
         name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
             variables. Settings of Raft and TLS come from `file`, or from variables.
         http: `host:port` for `/health/live`, `/health/ready` and `/metrics`.
-        idle_timeout: seconds after which an idle write transaction is rolled back, if other
-            writers wait. The default is 5.
+        database: the file name that the application opens, outside of `directory`. Without it,
+            the application opens the directory.
 
     Raises:
         ChildProcessError: the server could not start, or has failed during the block. It writes
@@ -51,7 +51,7 @@ def serve(
     parent = os.getpid()
     options = {
         "name": name, "data-dir": directory, "members": members, "listen": listen,
-        "cluster": cluster, "config": file, "http": http, "idle-timeout": idle_timeout,
+        "cluster": cluster, "config": file, "http": http, "database": database,
         "log-level": "WARNING", "parent": parent,
     }  # fmt: skip
     command = [sys.executable, "-m", "quorum_sqlite", "serve"]

@@ -1,13 +1,14 @@
-r"""Run the server of a replicated SQLite database, or move a database in or out.
+r"""Run the server of a replicated SQLite database, or a program that uses it, or move data.
 
-    quorum-sqlite serve --data-dir data          one server, for development
-    quorum-sqlite serve --data-dir /var/lib/shop --name ann \
+    quorum-sqlite serve --data-dir data --database shop.db         one server, for development
+    quorum-sqlite serve --data-dir data --database shop.db --name ann \
         --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
-    quorum-sqlite import app.sqlite data
-    quorum-sqlite export data app.sqlite
+    quorum-sqlite run --database shop.db -- datasette shop.db
+    quorum-sqlite import old.db shop.db
+    quorum-sqlite export shop.db copy.db
 
 Members and backups are managed with the command `quorum`. The exit status is 0 on success or after
-a signal, 1 after an error, and 2 for invalid arguments.
+a signal, 1 after an error, and 2 for invalid arguments. That of `run` is the program's own.
 """
 
 from __future__ import annotations
@@ -27,12 +28,16 @@ from quorum import QuorumError
 from quorum.monitoring import serve_monitoring
 from quorum.settings import Settings, load_settings
 from quorum_sqlite.child import STARTED
+from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
-from quorum_sqlite.server import IDLE_TIMEOUT, open_database
+from quorum_sqlite.server import open_database
 from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
 
 PARENT_CHECK_SECONDS: Final = 0.2
+
+STARTUP: Final = Path(__file__).with_name("startup")
+"""Has the files that load the extension into Python and into SQLite's shell."""
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -44,14 +49,35 @@ def main(arguments: list[str] | None = None) -> int:
                 text = "%(asctime)s %(levelname)s %(message)s"
                 logging.basicConfig(level=options.log_level, format=text)
                 trio.run(_serve, _settings(options), options)
+            case "run":
+                _run(options.program, options.database)
             case "import":
-                import_file(options.file, options.directory, replace=options.replace)
+                import_file(options.file, options.database, replace=options.replace)
             case "export":
-                export_file(options.directory, options.file)
+                if not export_file(options.database, options.file):
+                    sys.stderr.write(
+                        f"warning: no majority has answered, so {options.file} is this server's "
+                        "own copy, which may be behind\n"
+                    )
     except (QuorumError, OSError, ValueError, sqlite3.Error) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
     return 0
+
+
+def _run(program: list[str], databases: list[Path]) -> None:
+    """Become the program, so that it gets the signals. Its children inherit the variables."""
+    for database in databases:
+        declare(database)
+    for variable, default in (("PYTHONPATH", ""), ("PATH", os.defpath)):
+        folders = str(STARTUP), os.environ.get(variable, default)
+        os.environ[variable] = os.pathsep.join(filter(None, folders))
+    for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(ignored_by_python, signal.SIG_DFL)
+    try:
+        os.execvp(program[0], program)  # noqa: S606 - the user's command
+    except OSError as error:
+        raise OSError(f"{program[0]} cannot be started: {error.strerror}") from error
 
 
 def _settings(options: Namespace) -> Settings:
@@ -63,7 +89,7 @@ def _settings(options: Namespace) -> Settings:
 async def _serve(settings: Settings, options: Namespace) -> None:
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with (
-            open_database(settings, options.idle_timeout) as server,
+            open_database(settings, options.database) as server,
             background_tasks() as nursery,
         ):
             if options.http is not None:
@@ -88,23 +114,28 @@ def _parser() -> ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
 
     add = commands.add_parser("serve", help="run a server until SIGTERM or SIGINT").add_argument
-    add("--data-dir", dest="directory", help="this server's directory, and the database's name")
+    add("--data-dir", dest="directory", help="this server's directory")
+    add("--database", type=Path, metavar="FILE", help="the name that the application opens")
     add("--name", help="by default the member whose address is --listen")
     add("--listen", metavar="HOST:PORT", help="for the other servers; by default as in --members")
     add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")
     add("--cluster", help="the cluster's name; by default `sqlite`")
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--config", dest="file", type=Path, help="TOML, also for TLS and Raft; see `quorum.serve`")
-    add("--idle-timeout", type=float, default=IDLE_TIMEOUT, help="seconds for an idle writer")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
     add("--parent", type=int, help=SUPPRESS)  # the process that has called `quorum_sqlite.serve`
 
+    add = commands.add_parser("run", help="run an unedited Python program, or sqlite3").add_argument
+    text = "a name that must never become a local database; may be repeated"
+    add("--database", type=Path, action="append", default=[], metavar="FILE", help=text)
+    add("program", nargs="+", metavar="COMMAND", help="with its arguments, after --")
+
     add = commands.add_parser("import", help="copy an ordinary file into the cluster").add_argument
     add("file", type=Path)
-    add("directory", type=Path, help="that of a running server")
+    add("database", type=Path, help="the --database or the directory of a running server")
     add("--replace", action="store_true", help="overwrite a database that is not empty")
 
     add = commands.add_parser("export", help="save the database as an ordinary file").add_argument
-    add("directory", type=Path, help="that of a running server")
+    add("database", type=Path, help="the --database or the directory of a running server")
     add("file", type=Path)
     return parser

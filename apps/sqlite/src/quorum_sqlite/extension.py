@@ -1,15 +1,24 @@
-"""Loads the extension (`vfs.c`) into the SQLite library that the module `sqlite3` uses."""
+"""Loads the extension (`vfs.c`) into the SQLite library that the module `sqlite3` uses.
+
+`startup/sitecustomize.py` runs this file in other Pythons, so it needs only the standard library.
+"""
 
 from __future__ import annotations
 
 import ctypes
+import os
 import sqlite3
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 LIBRARY: Final = Path(__file__).with_name("libvfs.so")
+
+OTHER_BUILDS: Final = ("pysqlite3", "sqlean")
+"""Modules with an SQLite of their own, which sqlite-utils and others prefer to `sqlite3`."""
 
 
 def load_extension() -> None:
@@ -18,6 +27,9 @@ def load_extension() -> None:
     The Pythons of uv hide SQLite's functions, but can load extensions. Those of pyenv cannot load
     extensions, but use a shared library whose functions can be looked up.
     """
+    for name in OTHER_BUILDS:
+        with suppress(Exception):  # without the extension, that module refuses the marker
+            _load_copy(import_module(name))
     problems = []
     for load in (_load_through_sqlite, _load_through_ctypes):
         try:
@@ -30,10 +42,19 @@ def load_extension() -> None:
     )
 
 
-def _load_through_sqlite() -> None:
-    with closing(sqlite3.connect(":memory:")) as connection:
+def _load_through_sqlite(module: ModuleType = sqlite3, library: str = str(LIBRARY)) -> None:
+    with closing(module.connect(":memory:")) as connection:
         connection.enable_load_extension(True)
-        connection.load_extension(str(LIBRARY))
+        connection.load_extension(library)
+
+
+def _load_copy(module: ModuleType) -> None:
+    """Give another SQLite its own copy of the extension, whose variables can serve only one."""
+    if sys.platform == "linux" and module is not sqlite3:
+        # The file stays open, because the loader would take a second one with its number for it.
+        copy = Path(f"/proc/self/fd/{os.memfd_create(LIBRARY.name)}")
+        copy.write_bytes(LIBRARY.read_bytes())
+        _load_through_sqlite(module, str(copy))
 
 
 def _load_through_ctypes() -> None:

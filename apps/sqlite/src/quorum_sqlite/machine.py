@@ -2,7 +2,8 @@
 
 This module runs no SQL. A write says "on state X, change these bytes, which gives state Y", and is
 applied only to X. So a write that is late, repeated or in conflict changes nothing, whoever leads.
-All safety rests on this rule. The queue only avoids conflicts.
+It is also applied only within the turn in which it was made. So the parts of two large writes never
+mix, and a server that has lost its turn knows that its write has failed.
 """
 
 from __future__ import annotations
@@ -21,8 +22,18 @@ import cbor2
 from attrs import asdict, define, field
 
 from quorum import Entries, OnDisk, StateMachine, StorageError, UnsupportedFormat
-from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, Patches, StagedPages, View, patched
+from quorum_sqlite.pages import (
+    DAMAGED,
+    ZEROS,
+    PageFile,
+    Patches,
+    StagedPages,
+    View,
+    patched,
+    with_new_schema_cookie,
+)
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
+from quorum_sqlite.redo_log import RedoLog
 from quorumkit.system import sync_directory, sync_file
 
 MAGIC: Final = b"quorum.sqlite.pages/1\n"
@@ -30,7 +41,11 @@ MAGIC: Final = b"quorum.sqlite.pages/1\n"
 
 
 class Step(IntEnum):
-    """An entry of the log is the name of its sender, and a list of steps with their arguments."""
+    """An entry of the log has its sender's name, steps with their arguments, and `State.turns`.
+
+    Entries of 0.4 lack the last field, and count in any turn. A server of 0.4 stops at an entry
+    that has it, and so does not apply it by other rules.
+    """
 
     WRITE = 0
     JOIN = 1
@@ -41,6 +56,8 @@ class Step(IntEnum):
     """Ask for pages that are damaged at the sender."""
     REPAIR = 4
     """Supply such pages, each with the ID that `State.wanted` had for it."""
+    EVICT = 5
+    """Remove the first server from the queue, if `State.signs_of_life` still has this value."""
 
 
 @define
@@ -76,6 +93,7 @@ class PageMachine(StateMachine, OnDisk):
         self.lock = Condition()
         self.on_change: Callable[[], None] = lambda: None
         """Is called under the lock, after each change of the state."""
+        self._is_open = False
 
     def view(self) -> View:
         """Return the database as it is now."""
@@ -88,15 +106,24 @@ class PageMachine(StateMachine, OnDisk):
 
     def apply(self, entries: Entries) -> list[None]:
         """See `StateMachine.apply`."""
+        self.redo_log.append(entries.last, entries.payloads)
         with self.lock:
-            for payload in entries.payloads:
-                sender, steps = cbor2.loads(payload)
-                for kind, *arguments in steps:
-                    self._apply(sender, kind, arguments)
+            self._apply_all(entries.payloads)
             self.on_change()
         if len(self.file.recent) >= self.file.RECENT_PAGES_MAX:
             self.sync(entries.last)
         return [None] * len(entries)
+
+    def _apply_all(self, payloads: Iterable[bytes]) -> None:
+        for payload in payloads:
+            sender, steps, *turn = cbor2.loads(payload)
+            for kind, *arguments in steps:
+                needs_turn = turn and kind in (Step.WRITE, Step.LEAVE)
+                if not needs_turn or self._has_turn(sender, *turn):
+                    self._apply(sender, kind, arguments)
+
+    def _has_turn(self, sender: str, turn: int) -> bool:
+        return self.state.queue[:1] == [sender] and self.state.turns == turn
 
     def _apply(self, sender: str, kind: Step, arguments: list[Any]) -> None:
         state, queue, before = self.state, self.state.queue, list(self.state.queue)
@@ -107,6 +134,8 @@ class PageMachine(StateMachine, OnDisk):
                 queue.append(sender)
             case Step.LEAVE, [name] if name in queue:
                 queue.remove(name)
+            case Step.EVICT, [state.signs_of_life]:
+                del queue[:1]
             case Step.WANT, [numbers]:
                 state.wanted = dict.fromkeys(numbers, state.id) | state.wanted
             case Step.REPAIR, [pages]:
@@ -146,9 +175,12 @@ class PageMachine(StateMachine, OnDisk):
         state.staged_id, state.staged_parts = b"", 0
 
     def after_recovery(self, index: int, stamp: int) -> None:  # noqa: ARG002 - see the base class
-        """Forget the servers of the old cluster."""
+        """Forget the servers of the old cluster, and make open connections read the schema."""
         self.state.queue.clear()
         self.state.last_writes.clear()
+        if self.state.count:
+            self.state.id = index.to_bytes(12)
+            self.file.change(0, with_new_schema_cookie(self.page(0), self.state.id))
 
     # The files. A checkpoint has the state, and the pages that the database file may still lack. It
     # is replaced atomically before that file is changed, so a torn write there does no harm.
@@ -156,9 +188,17 @@ class PageMachine(StateMachine, OnDisk):
     def open(self, directory: Path | None) -> int:
         """See `OnDisk.open`."""
         assert directory is not None, "the server always has a data directory"
-        self.directory, checkpoint = directory, directory / "checkpoint"
+        self.directory = directory
         for path in chain(directory.glob("incoming*"), directory.glob("journal-*")):
             path.unlink(missing_ok=True)
+        self.redo_log = RedoLog(directory, self._load_checkpoint())
+        for payloads in self.redo_log.replay():
+            self._apply_all(payloads)
+        self._is_open = True
+        return self.redo_log.index
+
+    def _load_checkpoint(self) -> int:
+        directory, checkpoint = self.directory, self.directory / "checkpoint"
         if not checkpoint.exists():
             self.state, self._staged = State(), StagedPages(directory)
             self.file = PageFile(directory / "database")
@@ -182,6 +222,7 @@ class PageMachine(StateMachine, OnDisk):
             index=index, file=file.path.name, recent=numbers, staged_file=staged_file
         )
         _save(self.directory / "checkpoint", chain([header], (recent[each] for each in numbers)))
+        self.redo_log.clear(index)
         with self.lock:  # a view may still read pages beyond the end
             count = max([self.state.count, *(view.count_in_file for view in file.views)])
         file.write(((number, recent[number]) for number in numbers), count)
@@ -192,7 +233,9 @@ class PageMachine(StateMachine, OnDisk):
                 path.unlink()
 
     def close(self) -> None:
-        """Do nothing: the file is closed when its last view ends."""
+        """See `OnDisk.close`. The database file is closed when its last view ends."""
+        if self._is_open:
+            self.redo_log.close()
 
     def _header(self, **more: Any) -> bytes:
         """Return the state and the numbers of the staged pages, padded to whole pages."""

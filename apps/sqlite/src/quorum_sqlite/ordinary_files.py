@@ -10,32 +10,58 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from quorum_sqlite.protocol import PAGE, SOCKET_NAME
+from quorum_sqlite.protocol import PAGE
 
 TIMEOUT: Final = 30.0
 """Seconds to wait for a majority, and for other writers."""
 
+EXPORT_TIMEOUT: Final = 5.0
+"""Seconds to wait for a majority, before the local copy is exported."""
 
-def import_file(file: Path, directory: Path, *, replace: bool) -> None:
+
+def import_file(file: Path, database: Path, *, replace: bool) -> None:
     """Make the content of a file that of the cluster, in one transaction."""
-    with closing(_open_file(file)) as source, _open_cluster(directory) as cluster:
+    with closing(_open_file(file)) as source, _open_cluster(database, TIMEOUT) as cluster:
         _check_structure(source, file)
         if not replace and cluster.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             raise ValueError("the cluster's database is not empty: add --replace to overwrite it")
         if source.execute("PRAGMA page_size").fetchone() == (PAGE,):
             return _copy(source, cluster)
-        with TemporaryDirectory(dir=directory / "state") as folder:
+        with TemporaryDirectory(dir=database if database.is_dir() else database.parent) as folder:
             source.execute(f"PRAGMA page_size = {PAGE}")
             source.execute("VACUUM INTO ?", (f"{folder}/converted",))
             with closing(sqlite3.connect(f"{folder}/converted")) as converted:
                 return _copy(converted, cluster)
 
 
-def export_file(directory: Path, file: Path) -> None:
-    """Save the cluster's database as it is at one moment. Writers go on meanwhile."""
+def export_file(database: Path, file: Path) -> bool:
+    """Save the database as it is at one moment. Writers go on meanwhile.
+
+    Return False if no majority has confirmed that this server's copy is current.
+    """
     if os.path.lexists(file):
         raise ValueError(f"{file} exists: choose another name")
-    with _open_cluster(directory) as cluster, TemporaryDirectory(dir=file.parent) as folder:
+    with _open_cluster(database, EXPORT_TIMEOUT) as cluster:
+        if _is_readable(cluster):
+            _save(cluster, file)
+            return True
+    with _open_cluster(database, 0, "salvage=1") as local:
+        if local.execute("PRAGMA page_count").fetchone() == (0,):
+            raise ValueError("this server has no data, and reaches no majority: try another one")
+        _save(local, file)
+        return False
+
+
+def _is_readable(cluster: sqlite3.Connection) -> bool:
+    try:
+        cluster.executescript("BEGIN; PRAGMA schema_version")
+    except sqlite3.OperationalError:
+        return False
+    return True
+
+
+def _save(cluster: sqlite3.Connection, file: Path) -> None:
+    with TemporaryDirectory(dir=file.parent) as folder:
         unfinished = Path(folder, file.name)
         with closing(sqlite3.connect(unfinished)) as copy:
             _copy(cluster, copy)
@@ -61,11 +87,17 @@ def _check_structure(source: sqlite3.Connection, file: Path) -> None:
 
 
 @contextmanager
-def _open_cluster(directory: Path) -> Iterator[sqlite3.Connection]:
+def _open_cluster(database: Path, timeout: float, query: str = "") -> Iterator[sqlite3.Connection]:
     """Connect, and add the server's reason to any error in the block."""
-    if not (directory / "state" / SOCKET_NAME).exists():
-        raise ValueError(f"{directory} is not the directory of a server: start the server first")
-    with closing(sqlite3.connect(directory, timeout=TIMEOUT)) as cluster:
+    problem = f"{database} is not the --database or the directory of a server: start that first"
+    uri = f"{database.resolve().as_uri()}?mode=rw&{query}"
+    try:
+        cluster = sqlite3.connect(uri, timeout=timeout, uri=True)
+    except sqlite3.OperationalError as error:
+        raise ValueError(problem) from error
+    with closing(cluster):
+        if not cluster.execute("PRAGMA quorum_error").fetchall():
+            raise ValueError(problem)
         try:
             yield cluster
         except sqlite3.OperationalError as error:

@@ -26,6 +26,9 @@ MEMORY_PAGES_MAX: Final = 256
 OVERLAYS_MAX: Final = 256
 """A view copies the pages of its overlays when it has more of them."""
 
+SCHEMA_COOKIE: Final = slice(40, 44)
+"""The place in the first page at which SQLite counts the changes of the schema."""
+
 _CHECKSUM: Final = Struct("<I")
 
 Patches = list[tuple[int, bytes]]
@@ -58,6 +61,16 @@ def patched(old: bytes, patches: Patches) -> bytes:
     for offset, data in patches:
         page[offset : offset + len(data)] = data
     return bytes(page)
+
+
+def with_new_schema_cookie(first_page: bytes, seed: bytes) -> bytes:
+    """Let the schema cookie leap to a value that depends on the seed.
+
+    A connection keeps its parsed schema while this counter is the same. If a restored or new
+    cluster counted up to the same value with other tables, that connection would corrupt them.
+    """
+    cookie = 1 + (crc32(seed) >> 2)  # this leaves room to count in a signed integer
+    return patched(first_page, [(SCHEMA_COOKIE.start, cookie.to_bytes(4))])
 
 
 def _write_all(descriptor: int, data: bytes, offset: int) -> None:
@@ -236,7 +249,7 @@ class View:
     """The database as one transaction sees it. Use it only under the lock of the machine.
 
     A view delays no commit: it keeps the old content of each page that is overwritten. Overlays are
-    the pages of transactions that the view includes although they were not committed when it began.
+    the pages that its own connection has committed since, while a cursor stayed open.
     """
 
     def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:

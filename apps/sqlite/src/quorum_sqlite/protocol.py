@@ -11,7 +11,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final
 
-SOCKET_NAME: Final = "sqlite-1.socket"
+SOCKET_NAME: Final = "sqlite-2.socket"
 """The socket's name in the folder `state`. The number is the version of this protocol."""
 
 PAGE: Final = 4096
@@ -30,15 +30,19 @@ valid, the number of pages in this reply, and the length of the reason."""
 WAITING: Final = -1
 """The code of a reply which says that the server is at work, and that another reply follows."""
 
+REFUSED: Final = 5  # SQLITE_BUSY
+"""The code of the only reply to a connection for which the server has no room."""
+
 
 class Request(IntEnum):
-    """What a connection asks for. `WRITE`, `END` and `ALIVE` get no reply."""
+    """What a connection asks for. `WRITE` and `END` get no reply."""
 
     BEGIN_READ = 0
     BEGIN_STALE_READ = 1
     BEGIN_WRITE = 2
     UPGRADE = 3
-    """Let a transaction that has begun as a reader write."""
+    """Let a transaction that has begun as a reader write. No further reply follows `WAITING`: the
+    connection asks again, or gives up with `RELEASE`."""
     READ = 4
     WRITE = 5
     SYNC = 6
@@ -46,8 +50,8 @@ class Request(IntEnum):
     RELEASE = 7
     """End the turn without a change. The transaction may go on reading."""
     END = 8
-    ALIVE = 9
-    """The transaction is not idle: it changes rows in pages that SQLite has in its cache."""
+    BEGIN_SALVAGE = 9
+    """Read whatever this server has, however old. Only `export` does that."""
 
 
 class RequestFailed(Exception):
@@ -57,9 +61,23 @@ class RequestFailed(Exception):
 
 
 class Conflict(RequestFailed):
-    """The transaction has changed nothing, and can be repeated: "database is locked"."""
+    """The transaction has changed nothing, and can be repeated: "database is locked".
+
+    A commit must never raise this. Programs may repeat a commit that has met a lock, and the second
+    one would succeed with nothing left to commit.
+    """
 
     code = 517  # SQLITE_BUSY_SNAPSHOT
+
+
+class TurnLost(RequestFailed):
+    """The commit was rolled back: "disk I/O error"."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "The transaction was rolled back, because the other servers did not hear from this one "
+            "and took its turn. Repeat the whole transaction."
+        )
 
 
 class OutcomeUnknown(RequestFailed):

@@ -6,6 +6,7 @@ Threads read and write the pages, so that a slow disk or a large transaction del
 from __future__ import annotations
 
 import os
+import resource
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -19,13 +20,25 @@ from attrs import evolve
 
 import quorum
 from quorum.settings import Settings
-from quorum_sqlite.protocol import SOCKET_NAME
-from quorum_sqlite.schedules import PagesAndSchedules
+from quorum_sqlite.machine import PageMachine
+from quorum_sqlite.names import declare, write_pointer
+from quorum_sqlite.protocol import REFUSED, REPLY, SOCKET_NAME
+from quorum_sqlite.redo_log import RedoLog
 from quorum_sqlite.session import OpenTransactions, Session
-from quorum_sqlite.writer import Writer
+from quorum_sqlite.writer import Writer, log
 from quorumkit.nursery import background_tasks
 
-IDLE_TIMEOUT: Final = 5.0
+CONNECTIONS_MAX = 4096
+"""Further connections are refused. A low limit of open files lowers this number."""
+
+FILES_PER_CONNECTION: Final = 3
+"""Its socket, the pages that it has written, and the old pages that it still reads."""
+
+RESERVED_FILES: Final = 128
+"""Connections leave so many files to the server's log, its checkpoints and its links."""
+
+REFUSAL_LOG_SECONDS: Final = 60.0
+
 FINISH_SECONDS_MAX = 3.0
 """A server that is told to stop waits so long for its open transactions."""
 
@@ -35,9 +48,12 @@ SOCKET_PATH_BYTES_MAX: Final = 100
 
 
 @asynccontextmanager
-async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterator[quorum.Server]:
+async def open_database(settings: Settings, database: Path | None) -> AsyncIterator[quorum.Server]:
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
     _check_directory(settings.directory)
+    if database is not None:
+        _check_apart(database, settings.directory)
+        declare(database)
     settings = evolve(settings, raft=evolve(settings.raft, forward=True))
     election_timeout = settings.raft.election_timeout
     machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)
@@ -45,18 +61,21 @@ async def open_database(settings: Settings, idle_timeout: float) -> AsyncIterato
         quorum.open_server(settings.name, machine, timeout=4 * election_timeout, **parts) as server,
         background_tasks() as nursery,
     ):
-        quorum.accept_clients(server, parts["links"], machine.schedules)
-        nursery.start_soon(machine.activate_releases, server)
-        writer = Writer(
-            machine, settings.name, silence_timeout=2 * election_timeout, idle_timeout=idle_timeout
-        )
+        _take_name(database, settings.directory)
+        quorum.accept_clients(server, parts["links"])
+        writer = Writer(machine, settings.name, silence_timeout=2 * election_timeout)
         barriers = _ReadBarriers(server)
-        transactions = OpenTransactions()
+        transactions, complete = OpenTransactions(), Event()
         session = partial(
-            Session, writer=writer, read_barrier=barriers.request, transactions=transactions
+            Session,
+            writer=writer,
+            read_barrier=barriers.request,
+            complete=complete,
+            transactions=transactions,
         )
         with _listen(machine.directory) as listener:
             nursery.start_soon(barriers.run)
+            nursery.start_soon(_allow_stale_reads, server, machine.redo_log, complete)
             nursery.start_soon(_send, writer, server)
             nursery.start_soon(_accept, listener, session)
             # A follower collects entries for a while, unless somebody waits for one. That would
@@ -88,6 +107,40 @@ def _check_directory(directory: Path) -> None:
         )
 
 
+def _check_apart(database: Path, directory: Path) -> None:
+    if database.is_dir() or database.resolve().is_relative_to(directory.resolve()):
+        raise quorum.ConfigError(
+            f"the database {database} must be a file outside of the server's directory, so that it "
+            "stays when that directory is replaced: choose another name for one of them"
+        )
+
+
+def _take_name(database: Path | None, directory: Path) -> None:
+    """Without a file name, the application opens the directory, which may be moved aside."""
+    if database is not None:
+        write_pointer(database, directory)
+    else:
+        with suppress(OSError):  # then the application cannot create a file there either
+            write_pointer(directory, directory)
+
+
+async def _allow_stale_reads(server: quorum.Server, redo_log: RedoLog, complete: Event) -> None:
+    """Set the event once the server has all that was ever committed on this machine."""
+    if not redo_log.is_complete(server.statistics().last_index):
+        await server.wait_leader()
+        await _pass_barrier(server)
+    await trio.to_thread.run_sync(redo_log.mark_complete)
+    complete.set()
+
+
+async def _pass_barrier(server: quorum.Server) -> None:
+    while True:
+        with suppress(quorum.ProposalError):
+            await server.read_barrier()
+            return
+        await trio.sleep(RETRY_SECONDS)
+
+
 def _listen(directory: Path) -> socket.socket:
     """Open the socket. Its file stays after the end, so that connections wait for a restart."""
     listener, path = socket.socket(socket.AF_UNIX), directory / f"{SOCKET_NAME}.new"
@@ -104,15 +157,50 @@ def _listen(directory: Path) -> socket.socket:
     return listener
 
 
+def _connection_limit() -> int:
+    """Raise the limit of open files if that is allowed, and return how many connections fit."""
+    wanted = RESERVED_FILES + FILES_PER_CONNECTION * CONNECTIONS_MAX
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files, allowed = (wanted if it == resource.RLIM_INFINITY else min(it, wanted) for it in limits)
+    if files < allowed:
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, limits[1]))
+            files = allowed
+    return max(1, (files - RESERVED_FILES) // FILES_PER_CONNECTION)
+
+
 async def _accept(listener: socket.socket, session: Callable[[socket.socket], Session]) -> None:
+    limit, streams, quiet_until = _connection_limit(), set[socket.socket](), trio.current_time()
+    reason = (
+        f"The server has too many connections; its limit is {limit}. Close those that are "
+        f"not needed. A higher limit of open files allows up to {CONNECTIONS_MAX}."
+    )
+
+    def answer(stream: socket.socket) -> None:
+        try:
+            session(stream).run()
+        finally:
+            streams.discard(stream)
+
     while True:
         await trio.lowlevel.wait_readable(listener)
         try:
             stream, _ = listener.accept()
-            stream.setblocking(True)
-            Thread(target=session(stream).run, daemon=True).start()
-        except (OSError, RuntimeError):  # no more files or threads: the connection tries again
+        except OSError:  # the system has no more files
             await trio.sleep(RETRY_SECONDS)
+            continue
+        stream.setblocking(True)
+        if len(streams) < limit:
+            streams.add(stream)
+            with suppress(RuntimeError):  # the system has no more threads
+                Thread(target=answer, args=(stream,), daemon=True).start()
+                continue
+            streams.discard(stream)
+        with stream, suppress(OSError):
+            stream.send(REPLY.pack(REFUSED, 0, 0, 0, len(reason)) + reason.encode())
+        if trio.current_time() >= quiet_until:
+            quiet_until = trio.current_time() + REFUSAL_LOG_SECONDS
+            log.warning(reason)
 
 
 async def _send(writer: Writer, server: quorum.Server) -> None:
@@ -153,9 +241,5 @@ class _ReadBarriers:
             with self._lock:
                 passed, self._next = self._next, None
             assert passed is not None
-            while not passed.is_set():
-                try:
-                    await self._server.read_barrier()
-                    passed.set()
-                except quorum.ProposalError:
-                    await trio.sleep(RETRY_SECONDS)
+            await _pass_barrier(self._server)
+            passed.set()

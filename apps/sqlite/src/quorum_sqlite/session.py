@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from itertools import islice
 from struct import pack
 from threading import Event
 from time import monotonic, sleep
@@ -14,7 +15,7 @@ from typing import Final
 
 from attrs import define, field
 
-from quorum_sqlite.pages import DAMAGED, PageMap, View
+from quorum_sqlite.pages import DAMAGED, SCHEMA_COOKIE, PageMap, View, with_new_schema_cookie
 from quorum_sqlite.protocol import (
     PAGE,
     PAGES_MAX,
@@ -28,8 +29,9 @@ from quorum_sqlite.protocol import (
     PageDamaged,
     Request,
     RequestFailed,
+    TurnLost,
 )
-from quorum_sqlite.writer import Batch, Turn, Writer
+from quorum_sqlite.writer import Commit, Turn, Writer
 
 COMMIT_SECONDS_MAX = 30.0
 """The outcome of a commit is unknown if this server has got nothing committed for so long."""
@@ -54,8 +56,14 @@ _PAGE_SIZE: Final = slice(16, 18)
 _JOURNAL_MODE: Final = slice(18, 20)
 _CHANGE_COUNTER: Final = slice(24, 28)
 _PAGE_COUNT: Final = slice(28, 32)
-_SCHEMA_COOKIE: Final = slice(40, 44)
 _ROLLBACK_JOURNAL: Final = b"\1\1"
+
+
+_NO_MAJORITY: Final = "This server cannot reach a majority of the cluster."
+_INCOMPLETE: Final = (
+    "This server may lack commits that this machine has had, because of a new disk or a power cut. "
+    "It must reach a majority once. `quorum-sqlite export` saves what it has."
+)
 
 
 class _Disconnected(Exception):
@@ -77,6 +85,7 @@ class Session:
         stream: the connection's socket.
         writer: the writer of this server.
         read_barrier: returns an event that is set once this server has all earlier commits.
+        complete: is set once this server has all that was ever committed on this machine.
         transactions: those of this server.
 
     """
@@ -86,14 +95,17 @@ class Session:
         stream: socket.socket,
         writer: Writer,
         read_barrier: Callable[[], Event],
+        complete: Event,
         transactions: OpenTransactions,
     ) -> None:
         self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
         self._machine, self._transactions = writer.machine, transactions
         self._view: View | None = None
         self._turn: Turn | None = None
-        self._depends_on: Batch | None = None
-        """The last batch that the view includes, if that was not committed at the beginning."""
+        self._complete, self._owner = complete, _describe_peer(stream)
+        self._is_stale = False
+        """True if the transaction has begun without a barrier."""
+        self._upgrade_barrier: Event | None = None
         self._written = PageMap(self._machine.directory)
         self._write_error: OSError | None = None
         self._cached_id: bytes | None = None
@@ -107,14 +119,12 @@ class Session:
             try:
                 while True:
                     kind, number = REQUEST.unpack(_receive(requests.read, REQUEST.size))
-                    if self._turn is not None:
-                        self._turn.active_at = monotonic()
                     if kind == Request.WRITE:
                         self._write(number, _receive(requests.read, PAGE))
                     elif kind == Request.END:
                         self._view = None
                         self._transactions.sessions.discard(self)
-                    elif kind != Request.ALIVE:
+                    else:
                         self._answer(kind, number)
             finally:
                 self._transactions.sessions.discard(self)
@@ -127,11 +137,11 @@ class Session:
                     self._reply(pages=self._read(number))
                     return self._read_ahead()
                 case Request.UPGRADE:
-                    self._upgrade()
+                    return self._upgrade()
                 case Request.SYNC:
                     self._sync()
                 case Request.RELEASE:
-                    self._release()
+                    self._end_turn()
                 case _:
                     return self._begin(kind)
         except RequestFailed as error:
@@ -156,10 +166,10 @@ class Session:
         except OSError:
             raise _Disconnected from None
 
-    def _wait(self, event: Event, reason: str) -> None:
+    def _wait(self, event: Event, reason: Callable[[], str]) -> None:
         """Wait for as long as the connection does. It reports this reason if it gives up."""
         while not event.wait(WAITING_SECONDS):
-            self._reply(WAITING, reason)
+            self._reply(WAITING, reason())
 
     # Reading.
 
@@ -172,32 +182,25 @@ class Session:
         self._transactions.sessions.add(self)
         if self._transactions.is_stopping:
             raise _Disconnected  # the connection tries again until the server is back
-        if kind != Request.BEGIN_STALE_READ:
-            self._wait(self._read_barrier(), "This server cannot reach a majority of the cluster.")
+        self._is_stale = kind not in (Request.BEGIN_READ, Request.BEGIN_WRITE)
+        if not self._is_stale:
+            self._wait(self._read_barrier(), lambda: _NO_MAJORITY)
+        if kind == Request.BEGIN_STALE_READ:
+            self._wait(self._complete, lambda: _INCOMPLETE)
         if kind == Request.BEGIN_WRITE:
-            self._take_turn()
-            view, self._depends_on = self._writer.newest_view()
-        else:
-            view = self._machine.view()
+            self._turn = self._writer.request_turn(self._owner)
+            self._wait(self._turn.granted, self._writer.describe_holder)
+        view = self._machine.view()
         is_cache_valid = view.state_id == self._cached_id
         with self._machine.lock:
-            numbers = {0} if is_cache_valid else self._likely_pages()
+            numbers = {0} if is_cache_valid else {0, *self._likely}
             pages = {number: view.read(number) for number in numbers if number < view.count}
         self._view, self._cached_id = view, view.state_id
         self._reply(pages=_undamaged(pages), is_cache_valid=is_cache_valid)
 
-    def _likely_pages(self) -> set[int]:
-        """Guess what SQLite will read. A request costs far more than a page that is not needed.
-
-        A writer often needs the pages that the previous writer has changed, such as the last page
-        of a table.
-        """
-        previous = self._depends_on.transactions[-1].pages if self._depends_on else ()
-        return {0, *self._likely, *islice(previous, LIKELY_PAGES_MAX)}
-
     def _valid_view(self) -> View:
         if self._view is None:
-            raise Conflict("The transaction has read changes that were lost. Repeat it.")
+            raise RequestFailed("The cursor cannot go on after that commit. Repeat its query.")
         return self._view
 
     def _read(self, number: int) -> dict[int, bytes]:
@@ -236,28 +239,33 @@ class Session:
 
     # Writing.
 
-    def _take_turn(self) -> None:
-        self._turn = self._writer.request_turn()
-        self._wait(self._turn.granted, "Another transaction is writing.")
-
     def _end_turn(self) -> None:
         if self._turn is not None:
             self._writer.end_turn(self._turn)
-        self._turn, self._write_error = None, None
+        self._turn = self._write_error = self._upgrade_barrier = None
         self._written = PageMap(self._machine.directory)
 
     def _upgrade(self) -> None:
         """Let a reader write. As in SQLite's WAL mode, that fails if others have written since."""
         view = self._valid_view()
-        self._writer.check_newest(view)
-        self._take_turn()
-        try:
-            self._writer.check_newest(view)
-        except Conflict:
+        if self._is_stale:
+            self._upgrade_barrier = self._upgrade_barrier or self._read_barrier()
+            if not self._upgrade_barrier.wait(WAITING_SECONDS):
+                return self._reply(WAITING, _NO_MAJORITY)
+        self._check_newest(view)
+        self._turn = self._turn or self._writer.request_turn(self._owner)
+        if not self._turn.granted.wait(WAITING_SECONDS):
+            return self._reply(WAITING, self._writer.describe_holder())
+        self._check_newest(view)
+        return self._reply()
+
+    def _check_newest(self, view: View) -> None:
+        if view.state_id != self._machine.state.id:
             self._end_turn()
-            raise
+            raise Conflict("Another transaction has written since this one began. Repeat it.")
 
     def _write(self, number: int, page: bytes) -> None:
+        self._cached_id = None
         try:
             self._written[number] = page
         except OSError as error:  # a write gets no reply, so the commit reports this
@@ -273,53 +281,50 @@ class Session:
                 with self._machine.lock:
                     old, new = view.read(0), self._written[0]
                 if view.count == 0 or old[_CHANGE_COUNTER] != new[_CHANGE_COUNTER]:
-                    self._commit(view, changes_schema=old[_SCHEMA_COOKIE] != new[_SCHEMA_COOKIE])
+                    self._commit(view, had_schema=any(old[SCHEMA_COOKIE]))
         except OutcomeUnknown:
-            self._view = self._depends_on = None
+            self._view = None
             raise
         finally:
-            self._release()
+            self._end_turn()
 
-    def _commit(self, view: View, *, changes_schema: bool) -> None:
+    def _commit(self, view: View, *, had_schema: bool) -> None:
         assert self._turn is not None
-        pages, first, self._cached_id = self._written, self._written[0], None
+        pages, first = self._written, self._written[0]
         if int.from_bytes(first[_PAGE_SIZE]) != PAGE:
             raise RequestFailed(f"Pages must have {PAGE} bytes. Use `quorum-sqlite import`.")
         # `Connection.backup` also copies the mark of a file in WAL mode.
         pages[0] = first[: _JOURNAL_MODE.start] + _ROLLBACK_JOURNAL + first[_JOURNAL_MODE.stop :]
+        if any(first[SCHEMA_COOKIE]) and not had_schema:
+            pages[0] = with_new_schema_cookie(pages[0], os.urandom(8))
         count = int.from_bytes(first[_PAGE_COUNT])
-        batch, transaction = self._writer.commit(
-            self._turn, view, pages, count=count, changes_schema=changes_schema
-        )
-        if not self._has_ended(batch):
+        commit = self._writer.commit(self._turn, view, pages, count)
+        if not self._has_ended(commit):
             raise OutcomeUnknown("No majority has confirmed the commit, so its outcome is unknown.")
-        if not batch.is_committed:
-            raise Conflict("Another server has written since this transaction began. Repeat it.")
+        if not commit.is_committed:
+            raise TurnLost
         self._view = None
         with self._machine.lock, suppress(OSError):  # the commit must not be reported as failed
-            view.advance(pages, transaction.id, count)
+            view.advance(pages, commit.id, count)
             self._view = view  # a cursor may still be open
-        self._cached_id = transaction.id if pages[0] == first else None
+        self._cached_id = commit.id if pages[0] == first else None
 
-    def _has_ended(self, batch: Batch) -> bool:
+    def _has_ended(self, commit: Commit) -> bool:
         began = monotonic()
-        while not batch.ended.wait(WAITING_SECONDS):
-            limit = COMMIT_SECONDS_MAX + APPLY_SECONDS_PER_PAGE * len(batch.numbers or ())
+        while not commit.ended.wait(WAITING_SECONDS):
+            limit = COMMIT_SECONDS_MAX + APPLY_SECONDS_PER_PAGE * len(commit.numbers)
             if monotonic() > max(began, self._writer.progress_at) + limit:
                 return False
             self._reply(WAITING)
         return True
 
-    def _release(self) -> None:
-        """End the turn, and wait until all that the transaction has seen is committed.
 
-        So after an `IntegrityError`, the next read finds the row that has caused it.
-        """
-        self._end_turn()
-        batch, self._depends_on = self._depends_on, None
-        if batch is not None and not (self._has_ended(batch) and batch.is_committed):
-            self._view = None
-            self._valid_view()
+def _describe_peer(stream: socket.socket) -> str:
+    """Name the process at the other end. Its ID is hidden if it is in another container."""
+    process = (
+        stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED) if sys.platform == "linux" else 0
+    )
+    return f"process {process}" if process else "an unknown process"
 
 
 def _receive(read: Callable[[int], bytes], size: int) -> bytes:

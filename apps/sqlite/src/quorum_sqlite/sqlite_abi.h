@@ -20,6 +20,7 @@ enum {
 
     SQLITE_OPEN_MAIN_DB = 0x100,
     SQLITE_OPEN_MAIN_JOURNAL = 0x800,
+    SQLITE_OPEN_WAL = 0x80000,
 
     SQLITE_FCNTL_PRAGMA = 14,
     SQLITE_FCNTL_BUSYHANDLER = 15,
@@ -62,7 +63,6 @@ typedef struct sqlite3_vfs {
 
 static struct {
     char *(*mprintf)(const char *, ...);
-    void *(*update_hook)(void *, void (*)(void *, int, const char *, const char *, int64_t), void *);
     sqlite3_vfs *(*vfs_find)(const char *);
     int (*vfs_register)(sqlite3_vfs *, int);
     void *(*next_stmt)(void *, void *);
@@ -74,7 +74,6 @@ static struct {
 /* Each of these functions, with its position in `sqlite3_api_routines`. */
 #define SQLITE_FUNCTIONS(EACH) \
     EACH(mprintf, 69)          \
-    EACH(update_hook, 100)     \
     EACH(vfs_find, 141)        \
     EACH(vfs_register, 142)    \
     EACH(next_stmt, 152)       \

@@ -1,4 +1,4 @@
-/* An SQLite extension that turns the directory of a server into a database file.
+/* An SQLite extension that leads the name of a replicated database to its server.
  *
  * It registers a VFS (https://sqlite.org/vfs.html) as the default one. SQLite sees an ordinary file
  * with a rollback journal, but each lock, read and write is a request to the server's Unix socket.
@@ -14,6 +14,8 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -24,42 +26,40 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "names.h"
 #include "sqlite_abi.h"
 
-#define SOCKET_NAME "sqlite-1.socket"
-
-enum { BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END, ALIVE };
+enum {
+    BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END, BEGIN_SALVAGE
+};
 enum {
     WAITING = -1, /* the code of a reply that only says that the server is still at work */
     PAGE = 4096,
     PAGES_MAX = 64, /* in one reply, and in the buffer of a transaction */
     REASON_BYTES = 512,
-    PATH_BYTES = 4096,
     MEMORY_BYTES = 64 << 10, /* a journal keeps so much in memory, and the rest in a file */
     GRACE_MS = 3000,         /* covers an election; the connection's own timeout begins after it */
     SILENCE_MS = 30000,      /* after so long without a reply, the server counts as dead */
     RECONNECT_MS = 50,
-    ALIVE_MS = 100, /* a transaction that changes rows tells the server so this often */
 };
 
 typedef struct { uint32_t kind, number; } Request;
 typedef struct { int32_t code; uint32_t count, is_cache_valid, pages, reason_bytes; } Reply;
 
 static sqlite3_vfs *native, replicated;
-static char *_Atomic fallback_directory; /* for temporary files, if the system has no place */
 
 /* The database file of one connection. */
 
-typedef struct {
+typedef struct Database {
     sqlite3_file file;
+    struct Database *next; /* in the list `connected` */
     const char *path;
     void **connection;   /* with `cache=shared`, SQLite puts the present user of the file there */
     void **busy_handler; /* a function of SQLite, and its argument */
     int socket;          /* -1 without a connection; closing it rolls the transaction back */
-    pid_t process;
-    int reads_stale, lock, has_turn, has_failed, is_cache_valid;
-    uint32_t count;   /* of pages */
-    int64_t alive_at; /* when ALIVE was last sent */
+    int lock, has_turn, is_cache_valid;
+    uint32_t begin_read; /* the request with which a reader begins */
+    uint32_t count;      /* of pages */
     char reason[REASON_BYTES];      /* of the last error */
     char waiting_for[REASON_BYTES]; /* becomes the reason if the connection gives up */
     /* The pages that this transaction has received, each at its number modulo PAGES_MAX. */
@@ -78,12 +78,44 @@ static int64_t now_ms(void) {
     return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
+/* A forked child closes its copies of all sockets. Otherwise the server would not notice the death
+ * of the parent, which would keep its turn for as long as the child lives. */
+
+static Database *connected;
+static pthread_mutex_t connected_mutex = PTHREAD_MUTEX_INITIALIZER;
+
+static void lock_connected(void) { pthread_mutex_lock(&connected_mutex); }
+static void unlock_connected(void) { pthread_mutex_unlock(&connected_mutex); }
+static int is_connected(Database *db) { return db->socket >= 0; }
+
+static void open_socket(Database *db) {
+    lock_connected();
+    db->socket = socket(AF_UNIX, SOCK_STREAM, 0);
+    if (is_connected(db)) {
+        fcntl(db->socket, F_SETFD, FD_CLOEXEC);
+        db->next = connected;
+        connected = db;
+    }
+    unlock_connected();
+}
+
 static void disconnect(Database *db) {
-    /* `close` alone would not reach the server while a forked child has a copy of the socket. */
-    if (db->socket >= 0 && db->process == getpid()) shutdown(db->socket, SHUT_RDWR);
-    if (db->socket >= 0) close(db->socket);
-    db->socket = -1;
     db->unsent_bytes = 0;
+    if (!is_connected(db)) return;
+    lock_connected();
+    Database **link = &connected;
+    while (*link != db) link = &(*link)->next;
+    *link = db->next;
+    close(db->socket);
+    db->socket = -1;
+    unlock_connected();
+}
+
+static void disconnect_child(void) {
+    unlock_connected();
+    for (Database *db; (db = connected); disconnect(db))
+        if (db->lock != SQLITE_LOCK_NONE)
+            strcpy(db->reason, "The transaction belongs to the process that has forked this one.");
 }
 
 static int lose_server(Database *db, int code) {
@@ -95,26 +127,17 @@ static int lose_server(Database *db, int code) {
     return code;
 }
 
-/* After a fork, the socket and an open transaction belong to the parent. */
-static int is_connected(Database *db) {
-    if (db->socket >= 0 && db->process != getpid()) {
-        strcpy(db->reason, "The transaction belongs to the process from which this one was forked.");
-        disconnect(db);
-    }
-    return db->socket >= 0;
-}
-
 static int connect_to_server(Database *db) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     struct timeval limit = {.tv_sec = SILENCE_MS / 1000};
+    char directory[PATH_BYTES];
+    if (!find_directory(db->path, directory)) return 0;
     int folder = -1, size = sizeof address.sun_path;
-    if (snprintf(address.sun_path, size, "%s/state/" SOCKET_NAME, db->path) >= size) {
-        folder = open(db->path, O_RDONLY | O_CLOEXEC); /* gives the path a short name on Linux */
+    if (snprintf(address.sun_path, size, "%s/state/" SOCKET_NAME, directory) >= size) {
+        folder = open(directory, O_RDONLY | O_CLOEXEC); /* gives the path a short name on Linux */
         snprintf(address.sun_path, size, "/proc/self/fd/%d/state/" SOCKET_NAME, folder);
     }
-    db->socket = socket(AF_UNIX, SOCK_STREAM, 0);
-    db->process = getpid();
-    fcntl(db->socket, F_SETFD, FD_CLOEXEC);
+    open_socket(db);
     setsockopt(db->socket, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
     if (connect(db->socket, (struct sockaddr *)&address, sizeof address)) disconnect(db);
     if (folder >= 0) close(folder);
@@ -215,21 +238,30 @@ static int keep_waiting(Database *db, int64_t began) {
     return goes_on;
 }
 
+/* Leave the queue of writers. As on a file, the transaction can go on reading, or try again. */
+static int cancel_upgrade(Database *db, Reply *reply) {
+    if (!receive_reply(db, reply)) return lose_server(db, SQLITE_IOERR_ACCESS);
+    if (reply->code != WAITING) return reply->code;
+    int code = call(db, RELEASE, 0);
+    return code == SQLITE_OK ? SQLITE_BUSY : code;
+}
+
 /* Ask for a lock. Return an I/O error if the server is gone, and SQLITE_BUSY after the timeout. */
 static int request_lock(Database *db, uint32_t kind, int64_t began, Reply *reply) {
-    if (!send_request(db, kind, 0, NULL)) return lose_server(db, SQLITE_IOERR_ACCESS);
+    /* Receiving notices a closed socket too, and first gets the reason for a refusal. */
+    send_request(db, kind, 0, NULL);
     int has_heard = 0;
     while (keep_waiting(db, began)) {
         while (is_readable(db->socket, 0)) {
             if (!receive_reply(db, reply)) return lose_server(db, SQLITE_IOERR_ACCESS);
             if (reply->code != WAITING) return reply->code;
+            if (kind == UPGRADE) send_request(db, kind, 0, NULL);
             has_heard = 1;
         }
     }
-    if (!has_heard) return lose_server(db, SQLITE_BUSY);
+    if (!has_heard) return lose_server(db, kind == UPGRADE ? SQLITE_IOERR_ACCESS : SQLITE_BUSY);
     strcpy(db->reason, db->waiting_for);
-    disconnect(db);
-    return SQLITE_BUSY;
+    return kind == UPGRADE ? cancel_upgrade(db, reply) : SQLITE_BUSY;
 }
 
 /* SQLite takes a shared lock before each write. A writer must wait for its turn first, and not
@@ -241,7 +273,7 @@ static int will_write(Database *db) {
 }
 
 static int begin(Database *db) {
-    uint32_t kind = will_write(db) ? BEGIN_WRITE : db->reads_stale ? BEGIN_STALE_READ : BEGIN_READ;
+    uint32_t kind = will_write(db) ? BEGIN_WRITE : db->begin_read;
     int64_t began = now_ms();
     Reply reply;
     int code;
@@ -250,30 +282,21 @@ static int begin(Database *db) {
         if (is_connected(db) || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
         else code = lose_server(db, SQLITE_IOERR_ACCESS);
     } while (db->socket < 0 && code == SQLITE_IOERR_ACCESS && keep_waiting(db, began));
-    if (code != SQLITE_OK) return code == SQLITE_IOERR_ACCESS ? SQLITE_BUSY : code;
+    if (code != SQLITE_OK) {
+        disconnect(db); /* this gives up the place in the queue */
+        return code == SQLITE_IOERR_ACCESS ? SQLITE_BUSY : code;
+    }
     db->count = reply.count;
     db->is_cache_valid &= reply.is_cache_valid;
     db->has_turn = kind == BEGIN_WRITE;
     return SQLITE_OK;
 }
 
-/* End the turn with SYNC, which commits, or with RELEASE. Both check what the writer has read. */
+/* End the turn with SYNC, which commits, or with RELEASE. */
 static int end_turn(Database *db, uint32_t kind) {
     if (!db->has_turn) return SQLITE_OK;
     db->has_turn = 0;
-    int code = call(db, kind, 0);
-    db->has_failed = code != SQLITE_OK;
-    return code;
-}
-
-/* SQLite calls this for each changed row. A long run of inserts may stay in SQLite's cache, and the
- * server would take the transaction for idle. The module `sqlite3` does not use this hook. */
-static void report_change(void *file, int kind, const char *schema, const char *table, int64_t row) {
-    Database *db = file;
-    int64_t now = now_ms();
-    if (now < db->alive_at + ALIVE_MS) return;
-    db->alive_at = now;
-    if (is_connected(db) && !send_request(db, ALIVE, 0, NULL)) lose_server(db, SQLITE_IOERR_ACCESS);
+    return call(db, kind, 0);
 }
 
 static int database_lock(sqlite3_file *file, int level) {
@@ -289,22 +312,16 @@ static int database_lock(sqlite3_file *file, int level) {
         db->has_turn = code == SQLITE_OK;
     }
     if (code != SQLITE_OK) return code;
-    if (db->lock == SQLITE_LOCK_SHARED) {
-        db->alive_at = now_ms();
-        sqlite3.update_hook(*db->connection, report_change, db);
-    }
     db->lock = level;
     return SQLITE_OK;
 }
 
 static int database_unlock(sqlite3_file *file, int level) {
     Database *db = (Database *)file;
-    if (db->lock > SQLITE_LOCK_SHARED) sqlite3.update_hook(*db->connection, NULL, NULL);
     end_turn(db, RELEASE);
     int ends = level == SQLITE_LOCK_NONE && db->lock != level;
     if (ends && is_connected(db) && !send_request(db, END, 0, NULL)) disconnect(db);
     db->lock = level;
-    db->has_failed = 0;
     return SQLITE_OK;
 }
 
@@ -313,8 +330,8 @@ static int database_read(sqlite3_file *file, void *buffer, int size, int64_t off
     uint32_t number = offset / PAGE, slot = number % PAGES_MAX;
     int code = SQLITE_OK;
     if (offset == 24 && size == 16 && !db->is_cache_valid) {
-        /* SQLite keeps its cache if this change counter is the same as before. But a commit that
-         * was lost has had the same counter as the one that took its place. */
+        /* SQLite keeps its cache if this change counter is the same as before. But after a
+         * restore or a failed commit, the same counter can stand for other content. */
         memset(buffer, 0xFE, size);
         db->is_cache_valid = 1;
         return SQLITE_OK;
@@ -338,11 +355,13 @@ static int database_write(sqlite3_file *file, const void *page, int size, int64_
         strcpy(db->reason, "The pages of a replicated database have 4096 bytes.");
         return SQLITE_IOERR_ACCESS;
     }
-    if (!is_connected(db)) return SQLITE_IOERR_ACCESS;
+    /* SQLite writes without the turn to undo a failed commit, which has left no trace, and in
+     * exclusive locking mode. The error makes it drop its cache. */
+    if (!db->has_turn && !*db->reason)
+        strcpy(db->reason, "A replicated database needs `PRAGMA locking_mode = NORMAL`.");
+    if (!db->has_turn || !is_connected(db)) return SQLITE_IOERR_ACCESS;
     if (db->numbers[number % PAGES_MAX] == number) db->numbers[number % PAGES_MAX] = -1;
     if (number >= db->count) db->count = number + 1;
-    /* SQLite undoes a failed commit, although that has left no trace. */
-    if (!db->has_turn) return db->has_failed ? SQLITE_OK : SQLITE_IOERR_ACCESS;
     return send_request(db, WRITE, number, page) ? SQLITE_OK : lose_server(db, SQLITE_IOERR_ACCESS);
 }
 
@@ -356,11 +375,11 @@ static int database_size(sqlite3_file *file, int64_t *size) {
     return SQLITE_OK;
 }
 
-/* Answer `PRAGMA quorum_error`, and keep the settings that this VFS depends on. */
+/* Answer `PRAGMA quorum_error`, and ignore two settings with which a program would only get errors.
+ * No commit depends on this: a pragma can reach an attached database without coming here. */
 static int pragma(Database *db, char **words) {
     const char *name = words[1], *value = words[2], *answer = NULL;
     if (!strcasecmp(name, "quorum_error")) answer = db->reason;
-    if (value && !strcasecmp(name, "journal_mode")) answer = "delete";
     if (value && !strcasecmp(name, "locking_mode")) answer = "normal";
     if (value && !strcasecmp(name, "page_size")) answer = "4096";
     if (!answer) return SQLITE_NOTFOUND;
@@ -400,18 +419,19 @@ static const sqlite3_io_methods database_methods = {
 };
 
 static int open_database(Database *db, const char *path) {
-    *db = (Database){.path = path, .socket = -1};
+    *db = (Database){.path = path, .socket = -1, .begin_read = BEGIN_READ};
+    if (!is_intact(path)) return SQLITE_CANTOPEN;
     /* With these options SQLite takes no locks, so it would see an empty database. */
     if (sqlite3.uri_boolean(path, "immutable", 0) || sqlite3.uri_boolean(path, "nolock", 0))
         return SQLITE_CANTOPEN;
-    db->reads_stale = sqlite3.uri_boolean(path, "stale", 0);
+    if (sqlite3.uri_boolean(path, "stale", 0)) db->begin_read = BEGIN_STALE_READ;
+    if (sqlite3.uri_boolean(path, "salvage", 0)) db->begin_read = BEGIN_SALVAGE;
     db->pages = malloc(PAGES_MAX * PAGE);
     db->unsent = malloc(UNSENT_BYTES_MAX + sizeof(Request));
-    if (!db->pages || !db->unsent) {
+    if (!db->pages || !db->unsent || !remember(path)) {
         database_close(&db->file);
         return SQLITE_NOMEM;
     }
-    if (!fallback_directory) fallback_directory = strdup(path);
     db->file.methods = &database_methods;
     return SQLITE_OK;
 }
@@ -421,7 +441,8 @@ static int open_database(Database *db, const char *path) {
 
 typedef struct {
     sqlite3_file file;
-    char *directory, *memory;
+    const char *database; /* its name */
+    char *memory;
     int descriptor;
     int64_t size;
 } Journal;
@@ -447,8 +468,9 @@ static int journal_write(sqlite3_file *file, const void *data, int size, int64_t
     int first = bytes_before(MEMORY_BYTES, size, offset), rest = size - first;
     if (first) memcpy(journal->memory + offset, data, first);
     if (rest && journal->descriptor < 0) {
-        char path[PATH_BYTES];
-        snprintf(path, sizeof path, "%s/state/journal-XXXXXX", journal->directory);
+        char directory[PATH_BYTES], path[2 * PATH_BYTES];
+        if (!find_directory(journal->database, directory)) return SQLITE_IOERR_ACCESS;
+        snprintf(path, sizeof path, "%s/state/journal-XXXXXX", directory);
         if ((journal->descriptor = mkostemp(path, O_CLOEXEC)) >= 0) unlink(path);
     }
     if (rest && pwrite(journal->descriptor, (char *)data + first, rest, offset + first) != rest)
@@ -474,7 +496,6 @@ static int journal_control(sqlite3_file *file, int operation, void *argument) {
 static int journal_close(sqlite3_file *file) {
     Journal *journal = (Journal *)file;
     if (journal->descriptor >= 0) close(journal->descriptor);
-    free(journal->directory);
     free(journal->memory);
     return SQLITE_OK;
 }
@@ -484,58 +505,47 @@ static const sqlite3_io_methods journal_methods = {
     do_nothing, do_nothing, is_never_reserved, journal_control, sector_size, no_characteristics,
 };
 
-static int open_journal(Journal *journal, const char *directory, size_t length) {
-    *journal = (Journal){.descriptor = -1};
-    journal->directory = strndup(directory, length);
-    journal->memory = calloc(1, MEMORY_BYTES);
-    if (!journal->directory || !journal->memory) {
-        journal_close(&journal->file);
-        return SQLITE_NOMEM;
-    }
+static int open_journal(Journal *journal, const char *database) {
+    *journal = (Journal){.database = database, .descriptor = -1, .memory = calloc(1, MEMORY_BYTES)};
+    if (!journal->memory) return SQLITE_NOMEM;
     journal->file.methods = &journal_methods;
     return SQLITE_OK;
 }
 
 /* The VFS. */
 
-/* If this name is a server's directory followed by the suffix, return the directory's length. */
-static size_t directory_length(const char *name, const char *suffix) {
-    char path[PATH_BYTES];
-    struct stat status;
-    int length = name ? (int)strlen(name) - (int)strlen(suffix) : 0;
-    if (length <= 0 || strcmp(name + length, suffix)) return 0;
-    snprintf(path, sizeof path, "%.*s/state/" SOCKET_NAME, length, name);
-    return stat(path, &status) ? 0 : length;
-}
-
 static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int flags,
                      int *result) {
-    size_t length;
+    const char *database;
+    file->methods = NULL;
     if (result) *result = flags;
-    if (flags & SQLITE_OPEN_MAIN_DB && directory_length(name, ""))
+    if (flags & SQLITE_OPEN_MAIN_DB && name && is_replicated(name))
         return open_database((Database *)file, name);
-    if (flags & SQLITE_OPEN_MAIN_JOURNAL && (length = directory_length(name, "-journal")))
-        return open_journal((Journal *)file, name, length);
+    if (flags & SQLITE_OPEN_MAIN_JOURNAL && (database = known_name(name, "-journal")))
+        return open_journal((Journal *)file, database);
+    /* Commits to a write-ahead log would stay on this machine. */
+    if (flags & SQLITE_OPEN_WAL && known_name(name, "-wal")) return SQLITE_CANTOPEN;
     int code = native->open(native, name, file, flags, result);
-    if (code == SQLITE_OK || name || !fallback_directory) return code;
+    if (code == SQLITE_OK || name || !known_names) return code;
     /* This is a temporary file, for example of a large sort, and the root is read-only. */
-    return open_journal((Journal *)file, fallback_directory, strlen(fallback_directory));
+    return open_journal((Journal *)file, known_names->text);
 }
 
 static int delete_file(sqlite3_vfs *vfs, const char *name, int sync) {
-    return directory_length(name, "-journal") ? SQLITE_OK : native->delete(native, name, sync);
+    return known_name(name, "-journal") ? SQLITE_OK : native->delete(native, name, sync);
 }
 
 /* Files that an ordinary database of the same name has left behind must not be played back. */
 static int access_file(sqlite3_vfs *vfs, const char *name, int flags, int *answer) {
     int code = native->access(native, name, flags, answer);
-    if (*answer && (directory_length(name, "-journal") || directory_length(name, "-wal")))
+    if (*answer && (known_name(name, "-journal") || known_name(name, "-wal")))
         *answer = 0;
     return code;
 }
 
 static int register_vfs(void) {
-    if (native) return SQLITE_OK;
+    if (sqlite3.vfs_find("quorum")) return SQLITE_OK; /* by another copy of this library */
+    if (pthread_atfork(lock_connected, unlock_connected, disconnect_child)) return SQLITE_NOMEM;
     native = sqlite3.vfs_find(NULL);
     replicated = *native;
     if (replicated.version > 3) replicated.version = 3;
@@ -550,6 +560,7 @@ static int register_vfs(void) {
 
 /* SQLite calls this from `load_extension`, with a table of its functions. */
 int sqlite3_extension_init(void *connection, char **error, void **functions) {
+    if (native) return SQLITE_OK_LOAD_PERMANENTLY;
 #define FROM_TABLE(name, position) *(void **)&sqlite3.name = functions[position];
     SQLITE_FUNCTIONS(FROM_TABLE)
     int code = register_vfs();
@@ -558,6 +569,7 @@ int sqlite3_extension_init(void *connection, char **error, void **functions) {
 
 /* A Python that cannot load extensions calls this, with the `dlopen` handle of its SQLite. */
 int quorum_register(void *library) {
+    if (native) return SQLITE_OK;
 #define FROM_LIBRARY(name, position) \
     if (!(*(void **)&sqlite3.name = dlsym(library, "sqlite3_" #name))) return SQLITE_NOTFOUND;
     SQLITE_FUNCTIONS(FROM_LIBRARY)

@@ -1,9 +1,11 @@
 """The write transactions of one server: whose turn it is, and the way of their pages into the log.
 
 Any server runs its own transactions. A writer waits until its server is first in the replicated
-queue. It starts from the pages that earlier local writers have sent, although those are not yet
-committed. All who commit while an entry is under way share the next one (group commit). An entry
-costs far more than a small transaction, so it also waits briefly while more writers stand in line.
+queue, and until the previous commit has ended. So it never sees a row that may still be lost.
+
+A transaction keeps its turn for as long as it likes. While others wait, its server sends signs of
+life. The waiting servers measure its silence in probes, which are entries of their own. So time in
+which the cluster commits nothing, as in an election, does not count.
 """
 
 from __future__ import annotations
@@ -18,17 +20,20 @@ from time import monotonic
 from typing import Any, Final
 
 import cbor2
-from attrs import define, field, frozen
+from attrs import define, field
 
 from quorum_sqlite.machine import PageMachine, Step
 from quorum_sqlite.pages import DAMAGED, PageMap, View, differences
-from quorum_sqlite.protocol import PAGES_MAX, Conflict
+from quorum_sqlite.protocol import PAGES_MAX, TurnLost
 
 PART_PAGES_MAX: Final = 128
 """A larger write is sent in several entries."""
 
-GATHER_SHARE: Final = 0.01
-"""An entry waits for more writers for at most this share of the silence timeout: 10 ms in a LAN."""
+PROBES_MAX: Final = 8
+"""A server loses its turn when another has committed so many probes since its last sign of life."""
+
+LONG_TURN_SECONDS: Final = 5.0
+"""A transaction is logged if it has had the turn for so long, and others wait."""
 
 log = logging.getLogger("quorum.sqlite")
 
@@ -37,43 +42,26 @@ log = logging.getLogger("quorum.sqlite")
 class Turn:
     """One transaction's request for the right to write."""
 
+    owner: str
+    """Names the transaction's process in messages."""
     granted: Event = field(factory=Event)
-    active_at: float = 0.0
-    """When the transaction has last read a page, or changed a row."""
-
-
-@frozen
-class Transaction:
-    """The pages that a writer has changed, and the state that results."""
-
-    pages: PageMap
-    id: bytes
-    count: int
-    changes_schema: bool
+    granted_at: float = 0.0
+    is_logged: bool = False
 
 
 @define(eq=False)
-class Batch:
-    """Transactions that are committed or lost together."""
+class Commit:
+    """The pages that a transaction has changed, on their way into the log."""
 
     base: bytes
-    """The ID of the state on which the first transaction has begun."""
-    opened_at: float
-    """When the first transaction was added."""
-    transactions: list[Transaction] = field(factory=list)
-    numbers: list[int] | None = None
-    """The changed pages. Once they are set, the batch is being sent, and takes no transactions."""
+    """The ID of the state on which the transaction has begun."""
+    pages: PageMap
+    numbers: list[int]
+    """The changed pages, in the order in which they are sent."""
+    count: int
+    id: bytes = field(factory=lambda: os.urandom(12))
     is_committed: bool = False
     ended: Event = field(factory=Event)
-
-    @property
-    def id(self) -> bytes:
-        """The ID of the resulting state."""
-        return self.transactions[-1].id
-
-    def page(self, number: int) -> bytes:
-        """Return the last content of a changed page."""
-        return next(it.pages[number] for it in reversed(self.transactions) if number in it.pages)
 
 
 class Writer:
@@ -83,21 +71,20 @@ class Writer:
         machine: this server's state machine, whose lock also guards this object.
         name: this server's name.
         silence_timeout: seconds after which a server that sends nothing loses its turn.
-        idle_timeout: seconds after which an idle transaction loses its turn, if others wait.
 
     """
 
-    def __init__(
-        self, machine: PageMachine, name: str, *, silence_timeout: float, idle_timeout: float
-    ) -> None:
+    def __init__(self, machine: PageMachine, name: str, *, silence_timeout: float) -> None:
         self.machine, self._lock, self._name = machine, machine.lock, name
-        self._silence_timeout, self._idle_timeout = silence_timeout, idle_timeout
-        self._batches: list[Batch] = []
+        self._probe_interval = silence_timeout / PROBES_MAX
         self._waiting: deque[Turn] = deque()
         self._turn: Turn | None = None
-        self._credit = 0
-        """How many transactions may still begin before the next server gets the turn."""
+        self._commit: Commit | None = None
+        self._is_turn_used = False
+        """While other servers wait, each gets the turn for one transaction."""
         self._turns = self._signs_of_life = -1
+        self._probes = 0
+        """The probes that this server has sent since the last sign of life."""
         self._heard_at = monotonic()
         """When the queue has last changed, or its first server has sent an entry."""
         self.progress_at = monotonic()
@@ -106,9 +93,9 @@ class Writer:
 
     # For transactions.
 
-    def request_turn(self) -> Turn:
+    def request_turn(self, owner: str) -> Turn:
         """Join the local queue."""
-        turn = Turn()
+        turn = Turn(owner)
         with self._lock:
             self._waiting.append(turn)
             self._update()
@@ -123,146 +110,127 @@ class Writer:
                 self._waiting.remove(turn)
             self._update()
 
-    def newest_view(self) -> tuple[View, Batch | None]:
-        """Return the state after all that is under way, and the batch on which that depends."""
-        with self._lock:
-            view = self.machine.view()
-            for batch in self._batches:
-                for each in batch.transactions:
-                    view.advance(each.pages, each.id, each.count)
-            return view, self._batches[-1] if self._batches else None
+    def describe_holder(self) -> str:
+        """Say why a writer has to wait. This takes no lock, which a large commit holds for long."""
+        if (turn := self._turn) is not None:
+            return f"Another transaction is writing, in {turn.owner} on this machine."
+        (server,) = self.machine.state.queue[:1] or [self._name]
+        return f"Another transaction is writing, at the server {server}."
 
-    def check_newest(self, view: View) -> None:
-        """Raise `Conflict` unless a transaction with this view can still write."""
-        with self._lock:
-            if view.state_id != (self._batches[-1].id if self._batches else self.machine.state.id):
-                raise Conflict("Another transaction has written since this one began. Repeat it.")
-
-    def commit(
-        self, turn: Turn, view: View, pages: PageMap, *, count: int, changes_schema: bool
-    ) -> tuple[Batch, Transaction]:
-        """Queue the pages that a transaction has written on this view, and end its turn."""
+    def commit(self, turn: Turn, view: View, pages: PageMap, count: int) -> Commit:
+        """Send the pages that a transaction has written on this view, and end its turn."""
+        numbers = sorted(number for number in pages if number < count)
         with self._lock:
             if self._turn is not turn:
-                raise Conflict(
-                    f"The transaction was idle for {self._idle_timeout:g} s while other writers "
-                    "waited, and was rolled back. Do slow work outside of transactions."
-                )
-            self.check_newest(view)
-            if not self._batches or self._batches[-1].numbers is not None:
-                self._batches.append(Batch(base=view.state_id, opened_at=monotonic()))
-                self._lock.notify()
-            batch = self._batches[-1]
-            batch.transactions.append(Transaction(pages, os.urandom(12), count, changes_schema))
+                raise TurnLost
+            self._commit = commit = Commit(view.state_id, pages, numbers, count)
             self.end_turn(turn)
-            return batch, batch.transactions[-1]
+            return commit
 
     def _update(self) -> None:
         """Draw the conclusions from any change. The caller holds the lock."""
-        state, batches = self.machine.state, self._batches
-        if batches and state.last_writes.get(self._name) == batches[0].id:
-            batches[0].is_committed = True
-            batches.pop(0).ended.set()
-        if batches and state.id != batches[0].base:  # then none of them can ever be applied
-            while batches:
-                batches.pop().ended.set()
-        if state.signs_of_life != self._signs_of_life:
-            self._signs_of_life, self._heard_at = state.signs_of_life, monotonic()
+        state, commit = self.machine.state, self._commit
+        if commit is not None and (state.id != commit.base or state.turns != self._turns):
+            commit.is_committed = state.last_writes.get(self._name) == commit.id
+            commit.ended.set()
+            self._commit = None
         if state.turns != self._turns:
-            self._turns, self._credit = state.turns, len(self._waiting)
+            self._turns, self._turn, self._is_turn_used = state.turns, None, False
+        if state.signs_of_life != self._signs_of_life:
+            self._signs_of_life, self._heard_at, self._probes = state.signs_of_life, monotonic(), 0
         if self._waiting and self._may_begin():
-            self._credit -= 1
-            self._turn = self._waiting.popleft()
-            self._turn.active_at = monotonic()
+            self._turn, self._is_turn_used = self._waiting.popleft(), True
+            self._turn.granted_at = monotonic()
             self._turn.granted.set()
-        is_due = batches and not self._has_backlog()
-        if is_due or (self._waiting and state.queue != [self._name]) or len(state.queue) > 1:
+        if self._commit or (self._waiting and state.queue != [self._name]) or len(state.queue) > 1:
             self._lock.notify()
 
     def _may_begin(self) -> bool:
         queue = self.machine.state.queue
-        is_ours = queue == [self._name] or (queue[:1] == [self._name] and self._credit > 0)
-        # A connection caches the schema under a counter, so it must not see one that may be lost.
-        is_schema_unsure = any(batch.transactions[-1].changes_schema for batch in self._batches)
-        return self._turn is None and is_ours and not is_schema_unsure
-
-    def _has_backlog(self) -> bool:
-        """Return whether one transaction writes, and more wait.
-
-        An entry does not wait for the last writer, who can work while the entry is under way.
-        """
-        return self._turn is not None and bool(self._waiting)
+        is_ours = queue == [self._name] or (queue[:1] == [self._name] and not self._is_turn_used)
+        return is_ours and self._turn is None and self._commit is None
 
     # The way into the log.
 
     def send(self, propose: Callable[[bytes], bool]) -> None:
-        """Propose one entry at a time, for ever. `propose` returns whether it was committed.
+        """Propose one entry at a time, for ever. `propose` returns whether it was committed."""
+        while True:
+            with self._lock:
+                while (entry := self.next_entry()) is None:
+                    seconds = self._seconds_to_probe()
+                    self._lock.wait(seconds if seconds > 0 else self._probe_interval)
+            self.proposed(is_committed=propose(entry))
+
+    def next_entry(self) -> bytes | None:
+        """Return what this server has to propose now. The caller holds the lock.
 
         Each entry is made from the present state. So what is lost is sent again, and needs no
         session: the machine ignores a repetition.
         """
-        while True:
-            with self._lock:
-                self._end_idle_turn()
-                if (seconds := self._seconds_to_gather()) > 0:
-                    self._lock.wait(seconds)
-                    continue
-                steps = [*self._repair_steps(), *self._write_steps()]
-                steps += self._queue_steps()
-                if not steps:
-                    self._lock.wait(self._silence_timeout / 8)
-                    continue
-            if propose(cbor2.dumps([self._name, steps])):
-                self.progress_at = monotonic()
+        self._log_long_turn()
+        steps = [*self._repair_steps(), *self._write_steps(), *self._queue_steps()]
+        return cbor2.dumps([self._name, steps, self.machine.state.turns]) if steps else None
 
-    def _seconds_to_gather(self) -> float:
-        """Return how much longer the next entry waits for more transactions."""
-        if not self._has_backlog() or not self._batches or self._batches[0].numbers is not None:
-            return 0
-        return self._batches[0].opened_at + GATHER_SHARE * self._silence_timeout - monotonic()
+    def proposed(self, *, is_committed: bool) -> None:
+        """Note the outcome of that entry. If it has failed, signs of life may have failed too."""
+        if is_committed:
+            self.progress_at = monotonic()
+        else:
+            self._probes = 0
 
-    def _end_idle_turn(self) -> None:
-        is_wanted = self._waiting or set(self.machine.state.queue) - {self._name}
-        if self._turn and is_wanted and monotonic() > self._turn.active_at + self._idle_timeout:
-            log.warning("A transaction was idle for %g s, and loses its turn", self._idle_timeout)
-            self.end_turn(self._turn)
+    def _log_long_turn(self) -> None:
+        turn, is_wanted = self._turn, self._waiting or len(self.machine.state.queue) > 1
+        if turn is None or turn.is_logged or not is_wanted:
+            return
+        if (seconds := monotonic() - turn.granted_at) >= LONG_TURN_SECONDS:
+            turn.is_logged = True
+            log.warning(
+                "A transaction of %s has had the turn to write for %d s. All other writers of the "
+                "cluster wait until that transaction or its process ends",
+                *(turn.owner, seconds),
+            )
 
     def _write_steps(self) -> list[list[Any]]:
-        """Return the next part of the oldest batch."""
-        if not self._batches:
+        """Return the next part of the commit."""
+        commit, machine = self._commit, self.machine
+        if commit is None:
             return []
-        batch, machine = self._batches[0], self.machine
-        count = batch.transactions[-1].count
-        if batch.numbers is None:
-            changed = {number for each in batch.transactions for number in each.pages}
-            batch.numbers = sorted(number for number in changed if number < count)
-        part, parts = self._progress_of(batch)
-        numbers = batch.numbers[part * PART_PAGES_MAX : (part + 1) * PART_PAGES_MAX]
-        changes = {each: differences(machine.page(each), batch.page(each)) for each in numbers}
-        return [[Step.WRITE, batch.base, batch.id, count, part, parts, changes]]
+        part, parts = self._progress_of(commit)
+        numbers = commit.numbers[part * PART_PAGES_MAX : (part + 1) * PART_PAGES_MAX]
+        changes = {each: differences(machine.page(each), commit.pages[each]) for each in numbers}
+        return [[Step.WRITE, commit.base, commit.id, commit.count, part, parts, changes]]
 
-    def _progress_of(self, batch: Batch) -> tuple[int, int]:
-        """Return how many parts of a batch have arrived, and how many it has."""
+    def _progress_of(self, commit: Commit) -> tuple[int, int]:
+        """Return how many parts of a commit have arrived, and how many it has."""
         state = self.machine.state
-        arrived = state.staged_parts if state.staged_id == batch.id else 0
-        return arrived, ceil(len(batch.numbers or ()) / PART_PAGES_MAX)
+        arrived = state.staged_parts if state.staged_id == commit.id else 0
+        return arrived, ceil(len(commit.numbers) / PART_PAGES_MAX)
 
     def _queue_steps(self) -> list[list[Any]]:
         """Return what this server has to change in the queue, together with its next write."""
-        queue, silence = self.machine.state.queue, monotonic() - self._heard_at
-        if queue[:1] == [self._name] and len(queue) > 1:
-            unsent = sum(
-                max(1, parts - done) for done, parts in map(self._progress_of, self._batches)
-            )
-            if self._turn is None and unsent <= 1:
-                self._credit = 0
-                return [[Step.LEAVE, self._name], *([[Step.JOIN]] if self._waiting else [])]
-            return [[Step.JOIN]] if silence > self._silence_timeout / 4 else []  # a sign of life
-        if self._waiting and self._name not in queue:
+        state = self.machine.state
+        if self._name not in state.queue:
+            return [[Step.JOIN]] if self._waiting else []
+        if state.queue[0] == self._name:
+            return self._holder_steps() if len(state.queue) > 1 else []
+        if self._probes >= PROBES_MAX:
+            return [[Step.EVICT, state.signs_of_life]]
+        if self._waiting and self._seconds_to_probe() <= 0:
+            self._probes += 1
             return [[Step.JOIN]]
-        if self._waiting and queue[0] != self._name and silence > self._silence_timeout:
-            return [[Step.LEAVE, queue[0]]]
         return []
+
+    def _holder_steps(self) -> list[list[Any]]:
+        """Pass the turn on with the last part of a commit. Until then, send signs of life."""
+        arrived, parts = self._progress_of(self._commit) if self._commit else (0, 0)
+        if self._turn is None and parts - arrived <= 1:
+            self._is_turn_used = True
+            return [[Step.LEAVE, self._name], *([[Step.JOIN]] if self._waiting else [])]
+        return [[Step.JOIN]] if self._seconds_to_probe() <= 0 else []
+
+    def _seconds_to_probe(self) -> float:
+        """Return the time until the next probe or sign of life is due."""
+        return max(self._heard_at, self.progress_at) + self._probe_interval - monotonic()
 
     def _repair_steps(self) -> list[list[Any]]:
         """Supply the pages that other servers want, and ask for those that are damaged here."""

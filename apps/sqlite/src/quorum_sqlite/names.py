@@ -1,0 +1,90 @@
+"""The name under which an application opens the database. `names.h` is the extension's side.
+
+The file of that name is a *marker*: a short text, which plain SQLite refuses. The server puts a
+*pointer* beside it, with two lines: the full name, and the server's directory. So a copy of either
+file leads nowhere, and the name stays replicated if the marker is overwritten or deleted. A new
+disk has neither file, and there only the application's own `declare` protects the name.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+POINTER_SUFFIX: Final = "-quorum"
+
+DECLARED_VARIABLE: Final = "SQLITE_REPLICATED_NAMES"
+"""Has a line for each declared name. The prefix `QUORUM_` is reserved for a server's settings."""
+
+MARKER_START: Final = b"This file stands for a replicated SQLite database"
+MARKER: Final = MARKER_START + (
+    b", and has no data.\n"
+    b"A copy of it is not a backup. NAME below is the name of the original.\n\n"
+    b"To make a backup:   quorum-sqlite export NAME backup.sqlite3\n"
+    b"To load a backup:   quorum-sqlite import --replace backup.sqlite3 NAME\n"
+    b"To open it:         quorum-sqlite run -- sqlite3 NAME\n"
+)
+
+
+def declare(database: str | Path) -> str:
+    """Make sure that this file name is replicated, and return it as an absolute path.
+
+    From now on this process never opens the name as a local database, even if it starts before its
+    server on a new disk. Statements wait for the server whose `--database` is this name. The file
+    is created if it is missing, so that the application does not take its database for a new one.
+
+    Raises:
+        FileExistsError: the name is that of a file with other content, which is left as it is.
+        OSError: the file cannot be created.
+
+    """
+    path = Path(database).resolve()
+    _create_marker(path)
+    declared = os.environ.get(DECLARED_VARIABLE, "")
+    if str(path) not in declared.splitlines():
+        os.environ[DECLARED_VARIABLE] = f"{declared}{path}\n"
+    return str(path)
+
+
+def write_pointer(database: Path, directory: Path) -> None:
+    """Lead the connections to this name to the server of this directory."""
+    pointer = Path(f"{database.resolve()}{POINTER_SUFFIX}")
+    content = os.fsencode(f"{database.resolve()}\n{directory.resolve()}\n")
+    if not pointer.exists() or pointer.read_bytes() != content:
+        _replace(pointer, content)
+
+
+def _create_marker(path: Path) -> None:
+    if path.is_dir():  # a server's directory is a name too
+        return
+    if _has_data(path):
+        with path.open("rb") as file:
+            if file.read(len(MARKER_START)) == MARKER_START:
+                return
+    for leftover in (path, Path(f"{path}-wal"), Path(f"{path}-journal")):
+        if _has_data(leftover):
+            raise FileExistsError(
+                f"{leftover} has local data, but {path.name} is to be replicated. Stop the "
+                "application, and move the database to another folder, together with its -wal or "
+                "-journal file. Start the server, and load the data with `quorum-sqlite import`"
+            )
+    path.parent.mkdir(parents=True, exist_ok=True)
+    _replace(path, MARKER)
+
+
+def _has_data(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > 0
+
+
+def _replace(path: Path, content: bytes) -> None:
+    """Write a file atomically, because plain SQLite would take an empty one for a database."""
+    unfinished = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
+    try:
+        with unfinished.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        unfinished.replace(path)
+    finally:
+        unfinished.unlink(missing_ok=True)
