@@ -50,13 +50,14 @@ class Machine:
 
     def __init__(self, name: str, top: str) -> None:
         self.name, self.directory = name, Path(top, name)
+        self.database = Path(top, f"{name}.sqlite3")
         self.address, self.web = (f"127.0.0.1:{port}" for port in free_ports(2))
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def start(self, *words: str) -> subprocess.Popen[bytes]:
         """Start a module of Python on this machine."""
         variables = {
-            "SHOP_DATABASE": str(self.directory),
+            "SHOP_DATABASE": str(self.database),
             "DJANGO_SETTINGS_MODULE": "shop_site.settings",
             "DJANGO_SUPERUSER_PASSWORD": "admin",
         }
@@ -69,7 +70,9 @@ class Machine:
     def start_database(self, members: str) -> None:
         """Start the server."""
         options = f"--name={self.name}", f"--data-dir={self.directory}", f"--members={members}"
-        self.start("quorum_sqlite", "serve", *options, "--log-level=WARNING")
+        self.start(
+            "quorum_sqlite", "serve", *options, f"--database={self.database}", "--log-level=WARNING"
+        )
 
     def start_site(self) -> None:
         """Start gunicorn."""
@@ -90,7 +93,7 @@ class Machine:
 
     def orders(self) -> list[str]:
         """Return the keys in this machine's database."""
-        with closing(sqlite3.connect(self.directory, timeout=PATIENCE)) as db:
+        with closing(sqlite3.connect(self.database, timeout=PATIENCE)) as db:
             return sorted(key for (key,) in db.execute("SELECT key FROM shop_site_order"))
 
 

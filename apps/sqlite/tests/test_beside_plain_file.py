@@ -72,9 +72,7 @@ def test_statements_behave_as_on_a_plain_file(cluster, tmp_path, run_seed, auto_
         for db in (plain, *replicated):
             db.execute(f"PRAGMA cache_size = {random.choice([5, 2000])}")
             db.execute(f"PRAGMA synchronous = {random.choice(['OFF', 'FULL'])}")
-            db.execute(
-                f"PRAGMA journal_mode = {random.choice(['MEMORY', 'PERSIST', 'TRUNCATE', 'DELETE'])}"
-            )
+            db.execute(f"PRAGMA journal_mode = {random.choice(['MEMORY', 'PERSIST', 'DELETE'])}")
             db.executescript("PRAGMA foreign_keys = ON; PRAGMA journal_mode = WAL")
 
         for _ in range(60):

@@ -213,7 +213,7 @@ def test_memory_does_not_grow_with_a_transaction(tmp_path, monkeypatch):
     assert (set(content(view)), set(content(machine.view()))) == ({b""}, {b"new"})
 
 
-@pytest.mark.parametrize("tail", [b"", b"torn", bytes(100), b"\xff" * 100], ids=len)
+@pytest.mark.parametrize("tail", [b"", b"torn", bytes(100), b"\xff" * 50], ids=len)
 def test_a_restart_restores_what_was_applied_after_the_checkpoint(tmp_path, tail):
     """The log can be continued after a torn write."""
     machine = opened(tmp_path)

@@ -2,12 +2,12 @@
 
 import os
 
-import quorum_sqlite  # noqa: F401 - it lets `sqlite3` open the directory of a server
+import quorum_sqlite
 
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.sqlite3",
-        "NAME": os.environ["SHOP_DATABASE"],
+        "NAME": quorum_sqlite.declare(os.environ["SHOP_DATABASE"]),
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
     }
 }
