@@ -98,6 +98,7 @@ def full_disk() -> None:
 
 def write_on_any_state() -> None:
     patch(PageMachine, "_is_present", lambda *_: True)
+    patch(PageMachine, "_has_turn", lambda *_: True)  # it also stops most late writes
 
 
 def commit_without_sync() -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import quorum_sqlite
-from apps.sqlite.tests.cluster import PATIENCE, Cluster, rows_of, run_python
+from apps.sqlite.tests.cluster import PATIENCE, Cluster, reason, rows_of, run_python
 from quorum.bench.cluster import free_ports
 
 pytestmark = pytest.mark.long
@@ -54,10 +54,13 @@ def test_a_name_that_is_overwritten_or_deleted_fails(tmp_path):
     """That holds for a new process, and for a running one after all files have vanished."""
     with Cluster(tmp_path, ("ann",)) as cluster:
         path = cluster.path("ann")
-        cluster.connect("ann")
+        db = cluster.connect("ann")
         run_python(CREATE, tmp_path / "backup")
         shutil.copy(tmp_path / "backup", path)
         assert "unable to open" in run_python(IMPORT + CREATE, path)
+        with pytest.raises(sqlite3.OperationalError):
+            db.execute("CREATE TABLE u (a)")
+        assert "overwritten" in reason(db)
         with pytest.raises(FileExistsError, match="quorum-sqlite import"):
             quorum_sqlite.declare(path)
         path.unlink()
@@ -75,6 +78,7 @@ def test_a_directory_that_is_moved_aside_leaves_no_local_database(tmp_path):
         assert run_python(IMPORT + CREATE, directory) == ""
     directory.rename(tmp_path / "old")
     assert "unable to open" in run_python(IMPORT + CREATE, directory)
+    run_python(IMPORT + ", sys; quorum_sqlite.declare(sys.argv[1])", directory)
     assert not directory.exists()
 
 

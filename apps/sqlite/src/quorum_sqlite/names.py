@@ -40,7 +40,8 @@ def declare(database: str | Path) -> str:
 
     """
     path = Path(database).resolve()
-    _create_marker(path)
+    if not (path.is_dir() or _points_to(path, path)):  # a server's directory may be moved aside
+        create_marker(path)
     declared = os.environ.get(DECLARED_VARIABLE, "")
     if str(path) not in declared.splitlines():
         os.environ[DECLARED_VARIABLE] = f"{declared}{path}\n"
@@ -49,15 +50,22 @@ def declare(database: str | Path) -> str:
 
 def write_pointer(database: Path, directory: Path) -> None:
     """Lead the connections to this name to the server of this directory."""
-    pointer = Path(f"{database.resolve()}{POINTER_SUFFIX}")
-    content = os.fsencode(f"{database.resolve()}\n{directory.resolve()}\n")
-    if not pointer.exists() or pointer.read_bytes() != content:
-        _replace(pointer, content)
+    database, directory = database.resolve(), directory.resolve()
+    if not _points_to(database, directory):
+        _replace(*_pointer(database, directory))
 
 
-def _create_marker(path: Path) -> None:
-    if path.is_dir():  # a server's directory is a name too
-        return
+def _pointer(database: Path, directory: Path) -> tuple[Path, bytes]:
+    return Path(f"{database}{POINTER_SUFFIX}"), os.fsencode(f"{database}\n{directory}\n")
+
+
+def _points_to(database: Path, directory: Path) -> bool:
+    file, content = _pointer(database, directory)
+    return file.exists() and file.read_bytes() == content
+
+
+def create_marker(path: Path) -> None:
+    """Write the marker if it is missing. Raise `FileExistsError` rather than hide any data."""
     if _has_data(path):
         with path.open("rb") as file:
             if file.read(len(MARKER_START)) == MARKER_START:

@@ -21,7 +21,7 @@ from attrs import evolve
 import quorum
 from quorum.settings import Settings
 from quorum_sqlite.machine import PageMachine
-from quorum_sqlite.names import declare, write_pointer
+from quorum_sqlite.names import create_marker, write_pointer
 from quorum_sqlite.protocol import REFUSED, REPLY, SOCKET_NAME
 from quorum_sqlite.redo_log import RedoLog
 from quorum_sqlite.session import OpenTransactions, Session
@@ -53,7 +53,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     _check_directory(settings.directory)
     if database is not None:
         _check_apart(database, settings.directory)
-        declare(database)
+        create_marker(database.resolve())
     settings = evolve(settings, raft=evolve(settings.raft, forward=True))
     election_timeout = settings.raft.election_timeout
     machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)

@@ -306,6 +306,11 @@ static int database_lock(sqlite3_file *file, int level) {
     if (level <= db->lock) return SQLITE_OK;
     if (level == SQLITE_LOCK_SHARED) {
         code = begin(db);
+    } else if (db->lock == SQLITE_LOCK_SHARED && !is_intact(db->path)) {
+        snprintf(db->reason, REASON_BYTES,
+                 "%.300s was overwritten or deleted. The cluster still has its data. Move away "
+                 "what is in its place, and restart the server.", db->path);
+        code = SQLITE_IOERR_ACCESS;
     } else if (db->lock == SQLITE_LOCK_SHARED && !db->has_turn) {
         if (!is_connected(db)) return SQLITE_IOERR_ACCESS;
         code = request_lock(db, UPGRADE, now_ms(), &reply);
