@@ -52,8 +52,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
     _check_directory(settings.directory)
     if database is not None:
-        _check_apart(database, settings.directory)
-        create_marker(database.resolve())
+        _prepare_name(database, settings.directory)
     settings = evolve(settings, raft=evolve(settings.raft, forward=True))
     election_timeout = settings.raft.election_timeout
     machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)
@@ -107,12 +106,13 @@ def _check_directory(directory: Path) -> None:
         )
 
 
-def _check_apart(database: Path, directory: Path) -> None:
+def _prepare_name(database: Path, directory: Path) -> None:
     if database.is_dir() or database.resolve().is_relative_to(directory.resolve()):
         raise quorum.ConfigError(
             f"the database {database} must be a file outside of the server's directory, so that it "
             "stays when that directory is replaced: choose another name for one of them"
         )
+    create_marker(database.resolve())
 
 
 def _take_name(database: Path | None, directory: Path) -> None:
