@@ -27,16 +27,12 @@ LEFT_OUT = {
     ],
     "sqlite": [
         (
-            "Workers that run while their server's directory is gone. SQLite would create a local "
-            "file in its place, so `workers_outlive_directory` is false."
+            "Connections that stay open through a restore or a recovery. Django opens one for "
+            "each request here, so only `apps/sqlite/tests/test_faults.py` has them."
         ),
         (
-            "Connections that stay open through a restore or a recovery. They can corrupt the "
-            "database, so Django opens one for each request."
-        ),
-        (
-            "Large commits or slow writers on several machines at once. They take the turn to "
-            "write from each other, so only one machine at a time sends a large batch."
+            "Large commits or slow writers on several machines at once. One machine at a time "
+            "sends a large batch here, so only `apps/sqlite/tests/test_turn.py` has them."
         ),
     ],
     "registry": [

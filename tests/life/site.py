@@ -89,8 +89,6 @@ class Site:
 
     def discard_data(self, machine: Machine) -> None:
         """Take the directory of a stopped server away."""
-        if not self.kind.workers_outlive_directory:
-            machine.web.kill()
         shutil.rmtree(machine.data)
 
     def save_backup(self) -> Path:

@@ -32,8 +32,6 @@ class Kind(ABC):
     """The requests that give the application its size."""
     missed_batches: tuple[Batch, ...] = (Batch(orders=300, note_bytes=1000),)
     """What is written while a server is away."""
-    workers_outlive_directory = True
-    """False if the workers must end before their server's directory is taken away."""
 
     @abstractmethod
     def server_command(self, machine: Machine) -> str:

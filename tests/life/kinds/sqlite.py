@@ -25,6 +25,10 @@ class Migration(migrations.Migration):
 """Django rebuilds the table for this, so the whole database is written in one commit."""
 
 
+def database_of(machine: Machine) -> Path:
+    return machine.folder / "shop.sqlite3"
+
+
 class Sqlite(Kind):
     """Operates `apps/sqlite/examples/shop_site`."""
 
@@ -32,10 +36,9 @@ class Sqlite(Kind):
     cluster = "sqlite"
     first_batches = (LARGE_COMMIT,) * 10
     missed_batches = (*Kind.missed_batches, LARGE_COMMIT)
-    workers_outlive_directory = False  # `left_out.py` says why.
 
     def server_command(self, machine: Machine) -> str:
-        return f"quorum-sqlite serve {serve_options(machine)}"
+        return f"quorum-sqlite serve {serve_options(machine)} --database {database_of(machine)}"
 
     def web_command(self, machine: Machine) -> str:
         options = f"--bind {machine.host}:{WEB_PORT} --workers {WORKERS} --preload --timeout 600"
@@ -43,7 +46,7 @@ class Sqlite(Kind):
 
     def variables(self, machine: Machine) -> dict[str, str]:
         return {
-            "SHOP_DATABASE": str(machine.data),
+            "SHOP_DATABASE": str(database_of(machine)),
             "DJANGO_SETTINGS_MODULE": "shop_site.settings",
             "HOME": str(machine.folder),  # gunicorn has its control socket there.
         }
@@ -53,7 +56,7 @@ class Sqlite(Kind):
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         file = machine.folder / "export.sqlite3"
-        run(machine, f"quorum-sqlite export {machine.data} {file}")
+        run(machine, f"quorum-sqlite export {database_of(machine)} {file}")
         with closing(sqlite3.connect(file)) as db:
             (verdict,) = db.execute("PRAGMA integrity_check").fetchone()
             if verdict != "ok":

@@ -20,10 +20,10 @@ from attrs import evolve
 
 import quorum
 from quorum.settings import Settings
-from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.names import create_marker, write_pointer
 from quorum_sqlite.protocol import REFUSED, REPLY, SOCKET_NAME
 from quorum_sqlite.redo_log import RedoLog
+from quorum_sqlite.schedules import PagesAndSchedules
 from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.writer import Writer, log
 from quorumkit.nursery import background_tasks
@@ -61,7 +61,8 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
         background_tasks() as nursery,
     ):
         _take_name(database, settings.directory)
-        quorum.accept_clients(server, parts["links"])
+        quorum.accept_clients(server, parts["links"], machine.schedules)
+        nursery.start_soon(machine.activate_releases, server)
         writer = Writer(machine, settings.name, silence_timeout=2 * election_timeout)
         barriers = _ReadBarriers(server)
         transactions, complete = OpenTransactions(), Event()
