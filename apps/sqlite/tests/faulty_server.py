@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import sys
 from collections import defaultdict, deque
 from pathlib import Path
@@ -28,6 +29,10 @@ def short_waits() -> None:
 
 def patient_stop() -> None:
     patch(server, "FINISH_SECONDS_MAX", 120)
+
+
+def few_files() -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (160, 160))
 
 
 def late_entries() -> None:
@@ -93,6 +98,7 @@ def full_disk() -> None:
 
 def write_on_any_state() -> None:
     patch(PageMachine, "_is_present", lambda *_: True)
+    patch(PageMachine, "_has_turn", lambda *_: True)  # it also stops most late writes
 
 
 def commit_without_sync() -> None:
