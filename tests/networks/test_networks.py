@@ -137,7 +137,7 @@ def set_up_with_one_secret(site, command, address_option, *first_options):
         host.python("-m", *words, secret, address_option, f"{host.ip}:7000", *own)
 
     def is_whole():
-        return "can lose 1 server" in run_quorum("status", first, secret).stdout
+        return "can lose 1 server" in run_quorum("status", first, secret).stderr
 
     for host in site.servers:
         start(host)

@@ -7,7 +7,7 @@ this also works without a leader. A release is the version of the class, and a c
 and code: servers with the same files, or the same `__release__`, show the same one.
 
 The last line says how many servers the cluster can lose now. Only voters count that are ready, and
-that reach each other.
+that reach each other. That line goes to standard error, so a script reads only the table.
 
 The exit status is 0 if all members are ready, 1 if one is not, and 2 for invalid arguments.
 """
@@ -53,9 +53,10 @@ def run(options: Namespace) -> int:
     for row in table:
         sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
     ready = {row[0] for row in rows if row[-1] == _READY}
+    sys.stdout.flush()
     if len(members.voters) == 2:
-        sys.stdout.write(f"Warning: {TWO_VOTERS}.\n")
-    sys.stdout.write(f"{_describe_tolerance(members, ready)}\n")
+        sys.stderr.write(f"Warning: {TWO_VOTERS}.\n")
+    sys.stderr.write(f"{_describe_tolerance(members, ready)}\n")
     return 0 if len(ready) == len(rows) else 1
 
 

@@ -52,8 +52,7 @@ def wait_for_status(capsys, address, condition):
     """Return the exit status and the rows by name, as soon as they meet a condition."""
     for _ in range(600):
         code = main(["status", address])
-        lines = capsys.readouterr().out.splitlines()
-        rows = {line.split()[0]: line for line in lines if line.startswith("n")}
+        rows = {line.split()[0]: line for line in capsys.readouterr().out.splitlines()[1:]}
         if condition(code, rows):
             return rows
         time.sleep(0.1)
@@ -129,6 +128,6 @@ def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, memb
     monkeypatch.setattr(status, "greet_all", answers)
     main(["status", "a:7000"])
 
-    *_, before, last = capsys.readouterr().out.splitlines()
+    *_, before, last = "".join(capsys.readouterr()).splitlines()
     assert last.startswith(f"The cluster can lose {ending}")
     assert (len(members.voters) == 2) == ("Two voters fail more often than one" in before)

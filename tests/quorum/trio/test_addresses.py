@@ -156,7 +156,7 @@ async def test_status_does_not_count_on_followers_that_reach_only_the_leader(
                 with suppress(quorum.QuorumError):  # only n1 can lead all three
                     await leader.server.transfer_leadership("n1")
                 await trio.to_thread.run_sync(main, ["status", site.members["n1"]])
-                output = capsys.readouterr().out
+                output = "".join(capsys.readouterr())
 
     await site.found()
     await site.stop("n3")
