@@ -9,14 +9,14 @@ Begin with `shop.py`, which is smaller. `python -m tests.life class` operates th
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import islice
 
 from fastapi import FastAPI, Response
 
-from quorum import ClusterRecovered, ProposalError, Unavailable, aio, command
+from quorum import ClusterRecovered, ProposalError, aio, command
 from quorum.batteries import Run, Schedules, every
 
 
@@ -70,10 +70,8 @@ async def send_invoices(_run: Run) -> None:
 
 async def follow_summary() -> None:
     """Keep this worker's summary current, also after an outage or a restore."""
-    summaries = app.state.shop.watch(Shop.summary)
-    while True:
-        with suppress(Unavailable, ClusterRecovered):
-            app.state.summary = await anext(summaries)
+    async for summary in app.state.shop.watch(Shop.summary):
+        app.state.summary = summary
 
 
 @asynccontextmanager

@@ -97,14 +97,6 @@ async def run_server(name: str, bind: str, directory: str, founders: str, *seeds
         await registry.left.wait()
 
 
-async def stay_listed(worker: Worker) -> None:
-    """Keep the worker's row, and write it again after a long outage."""
-    while True:
-        with suppress(catalog.RowLost):
-            async with app.state.registry.keep(WORKERS, worker) as kept:
-                await kept.wait_lost()
-
-
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Give each worker its row, a balancer, and local copies of both tables."""
@@ -115,11 +107,9 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
             state.registry.subscribe(ORDERS) as state.orders,
             state.registry.subscribe(WORKERS) as state.workers,
             httpx.AsyncClient(transport=AsyncTransport(state.balancers)) as state.http,
-            asyncio.TaskGroup() as tasks,
+            state.registry.keep(WORKERS, Worker(uuid4().hex)),
         ):
-            listing = tasks.create_task(stay_listed(Worker(uuid4().hex)))
             yield
-            listing.cancel()
 
 
 app = FastAPI(lifespan=lifespan)

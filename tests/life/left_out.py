@@ -1,4 +1,4 @@
-"""Situations that no life has yet, because the library is known to fail in them.
+"""Situations that no life has yet, mostly because the library is known to fail in them.
 
 Each life that passes prints those of its kind. A repair adds its situation, and deletes it here.
 """
@@ -21,8 +21,8 @@ LEFT_OUT = {
             "servers are those of `quorum serve`."
         ),
         (
-            "A job that hangs, kills its worker, or fails on one machine. Its holder would keep "
-            "it or the next worker die of it, so the shop's job is a harmless one."
+            "A job that hangs, kills its worker, or fails on one machine. No fault is known, but "
+            "the shop has no such job yet."
         ),
     ],
     "sqlite": [
@@ -35,11 +35,5 @@ LEFT_OUT = {
             "sends a large batch here, so only `apps/sqlite/tests/test_turn.py` has them."
         ),
     ],
-    "registry": [
-        _EDITED_RESULT,
-        (
-            "A block of `keep` around the `yield` of a lifespan. It does not resume after an "
-            "outage, so the example repeats it in the task `stay_listed`."
-        ),
-    ],
+    "registry": [_EDITED_RESULT],
 }
