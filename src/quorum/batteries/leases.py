@@ -230,7 +230,7 @@ class Changes:
     @property
     def connected(self) -> bool:
         """False during an outage, after which the iteration goes on by itself."""
-        return self._has_answer or bool(self._watch.connected)
+        return not self._is_lost and (self._has_answer or bool(self._watch.connected))
 
     def __aiter__(self) -> Self:
         return self

@@ -32,6 +32,7 @@ from quorum.log import log_event
 from quorum.net.tls import BaseTls, choose_tls
 from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.remote import protocol
+from quorum.remote.core.choice import LockedOut
 from quorum.remote.core.client import ClientCore
 from quorum.remote.core.cluster import KnownCluster, Servers, View
 from quorum.remote.core.requests import READ, WATCH, WRITE, RemoteCall
@@ -180,7 +181,8 @@ class Client:
 
         Of several quick changes only the last may be seen. The watch waits through any outage,
         during which its `connected` is false. Results never go back in time, also if the server
-        changes, unless the cluster is recovered or restored from a backup.
+        changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
+        only if the servers refuse this client, as they do for a wrong secret.
         """
         return AsyncWatch(*self._watch(query, args, kwargs), self._shared.driver.run)
 
@@ -343,8 +345,10 @@ def _resuming() -> Iterator[None]:
     except ClusterRecovered as error:
         text = "a watch goes on, and its next result may be older than the last one: %(error)s"
         log_event(WARNING, "watch_recovered", text, error=reason_of(error))
+    except LockedOut:
+        raise
     except Unavailable:
-        pass  # the core has logged the outage, and paces the attempts
+        pass  # this comes only after the whole timeout, and the core has logged the outage
 
 
 @frozen

@@ -88,6 +88,7 @@ async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):
         for _ in range(2):
             with pytest.raises(ChangesLost):
                 await anext(idle)
+        assert not idle.connected
 
 
 @pytest.mark.long

@@ -131,6 +131,22 @@ async def test_the_secret_is_replaced_without_an_outage(site):
             await client.read(Counter.get)
 
 
+async def test_a_watch_outlasts_an_outage_but_not_its_secret_or_its_client(site):
+    members = {"n1": site.members["n1"]}
+    await site.start("n1", members=members, secret=OLD)
+    async with quorum.connect(members.values(), secret=OLD, timeout=0.2) as client:
+        watch = client.watch(Counter.get)
+        assert 0 == await anext(watch)
+        await site.stop("n1")
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+            await anext(watch)
+        await site.start("n1", members=members, secret=NEW)
+        with pytest.raises(quorum.Unavailable, match="another secret"):
+            await anext(watch)
+    with pytest.raises(quorum.Stopped):
+        await anext(watch)
+
+
 async def test_the_commands_take_the_secret_and_nothing_shows_it(
     site, capsys, caplog, tmp_path_factory
 ):

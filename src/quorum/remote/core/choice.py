@@ -8,6 +8,7 @@ one has passed its handshake, so an address that it cannot reach costs it nothin
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from logging import INFO, WARNING
 from math import inf
@@ -16,11 +17,12 @@ from typing import Final
 
 from attrs import frozen
 
-from quorum.errors import QuorumError
+from quorum.errors import ProtocolError, QuorumError, Unavailable
 from quorum.log import log_event
 from quorum.remote.core.cluster import KnownCluster
-from quorum.remote.core.connection import Greeting
+from quorum.remote.core.connection import REFUSED, Greeting
 from quorumkit.addresses import Address, format_address, parse_address
+from quorumkit.certificates import OTHER_SECRET
 from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
 from quorumkit.outage import Outage
 
@@ -38,6 +40,10 @@ MOVE_SECONDS: Final = 5.0
 
 QUIET_SECONDS: Final = 5.0
 """Failures for less than this time, as during an election, are not logged."""
+
+
+class LockedOut(Unavailable):
+    """Ends a watch that would wait in vain; see `ServerChoice.is_locked_out`."""
 
 
 @frozen(eq=False)
@@ -64,6 +70,7 @@ class ServerChoice:
         """
         self._failed_at, self._pause, self._moved_at = -inf, 0.0, -inf
         self._failures: dict[Address, str] = {}
+        self._dial_errors: Sequence[Exception] = ()
         self._address_problem = ""
         self._has_failed = False
         self._outage = Outage(patience=QUIET_SECONDS)
@@ -73,6 +80,18 @@ class ServerChoice:
         """The last error of each server, for the message of a call that has failed."""
         texts = [f"{format_address(server)}: {why}" for server, why in self._failures.items()]
         return "; ".join(filter(None, [self._address_problem, *texts, self._dialler.problems]))
+
+    @property
+    def is_locked_out(self) -> bool:
+        """True if the last dial suggests a wrong secret or certificate, and not an outage.
+
+        Settings that have worked need stronger evidence, because a proxy also hangs up in an
+        outage, and a stranger may have got a server's address.
+        """
+        errors = self._dial_errors
+        if self._cluster.id:
+            return set(map(str, errors)) == {OTHER_SECRET}
+        return any(isinstance(error, ProtocolError) or str(error) == REFUSED for error in errors)
 
     def next_dial_at(self, *, is_idle: bool) -> float:
         """Return the time from which `dial` may be called."""
@@ -100,12 +119,12 @@ class ServerChoice:
                 return Dial(self._new_dialler(leader), is_move=True)
         return None
 
-    def dial_ended(self, dial: Dial) -> None:
-        """Note that a dial has succeeded or failed."""
+    def dial_ended(self, dial: Dial, errors: Sequence[Exception] = ()) -> None:
+        """Note that a dial has succeeded, or has failed with these errors of its attempts."""
         if dial.is_move:
             self._is_moving = False
         else:
-            self._is_dialling = False
+            self._is_dialling, self._dial_errors = False, errors
 
     def avoid(self, server: Address) -> None:
         """Let the next dial try all other servers before this one."""

@@ -39,7 +39,7 @@ from quorum.errors import (
 from quorum.machine.session_requests import close_request, open_request
 from quorum.net.tls import BaseTls
 from quorum.remote import protocol
-from quorum.remote.core.choice import FAULTS, MOVE_AFTER_BATCHES, Dial, ServerChoice
+from quorum.remote.core.choice import FAULTS, MOVE_AFTER_BATCHES, Dial, LockedOut, ServerChoice
 from quorum.remote.core.cluster import KnownCluster, View
 from quorum.remote.core.connection import CHECK_SECONDS, SILENT_CHECKS_MAX, ClientConnection
 from quorum.remote.core.requests import (
@@ -53,6 +53,7 @@ from quorum.remote.core.requests import (
 )
 from quorum.remote.core.session import SessionWindow
 from quorumkit.addresses import Address
+from quorumkit.dialler.policy import DialError
 from quorumkit.errors import reason_of
 
 OUTPUT_BYTES_MAX: Final = 256 << 10
@@ -171,9 +172,9 @@ class ClientCore:
         self._learn(connection, now)
         self._start_checks(now)
 
-    def dial_failed(self, dial: Dial, error: Exception, now: float) -> None:
+    def dial_failed(self, dial: Dial, error: DialError, now: float) -> None:
         """Note that no server was reached."""
-        self._choice.dial_ended(dial)
+        self._choice.dial_ended(dial, error.errors)
         if not dial.is_move:
             self._choice.note_failure(None, reason_of(error), now)
 
@@ -541,6 +542,8 @@ class ClientCore:
             self._leave(current, "it has not answered in time", now)
         why = self._choice.problems or "no server has answered"
         kind = Indeterminate if request.may_have_happened else Unavailable
+        if request.operation == WATCH and self._choice.is_locked_out:
+            kind = LockedOut
         self._fail(request, kind(f"no success within {self._timeout:g} s. The last error: {why}"))
 
 

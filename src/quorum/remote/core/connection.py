@@ -137,7 +137,7 @@ class ClientConnection:
         Raise `OSError`, or one of `choice.FAULTS`, if the connection has become useless.
         """
         if not data:
-            raise ConnectionError("it closed the connection" if self.greeting else _REFUSED)
+            raise ConnectionError("it closed the connection" if self.greeting else REFUSED)
         self._checks_since_data = 0
         bodies = self._reader.feed(data if self._tls is None else self._tls.decrypt(data))
         if bodies or self._reader.buffered:  # a keepalive does not prove that the server hears us
@@ -179,7 +179,7 @@ class ClientConnection:
             self.greeting = greeting
 
 
-_REFUSED: Final = (
+REFUSED: Final = (
     f"it refused this client: {SECRET_HINT}, or check the TLS settings, and see the server's log"
 )
 
