@@ -122,6 +122,15 @@ async def test_a_block_outlasts_an_outage_and_writes_its_latest_row_again(autoju
         assert (kept.lost, await listed(cluster)) == ("", (QWEN,))
 
 
+async def test_all_blocks_of_a_client_share_their_row_again_after_its_loss(autojump_clock, cluster):
+    node = cluster.nodes["c1"]
+    async with node.keep(WORKERS, LLAMA):
+        async with node.keep(WORKERS, LLAMA):
+            await node.do(Remove("w1"))
+            await trio.sleep(TTL)
+        assert await listed(cluster) == (LLAMA,)
+
+
 async def test_an_outage_of_the_servers_does_not_undo_the_writes_of_others(autojump_clock, cluster):
     """The row has survived, so it is only renewed. A watch says when it is not current."""
     node = cluster.nodes["c1"]

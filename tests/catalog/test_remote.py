@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from catalog import NoServers
+from catalog import AgentConfig, NoServers, connect_node, open_node
 from catalog.cluster.requests import Info
 from catalog.extend import Request
 from catalog.features.local.requests import Deregister
@@ -13,6 +13,8 @@ from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.identity import ClusterIdentity
+from examples.gpus import GPUS, WORKERS, Workers
+from tests.quorum.net.helpers import wait_until
 
 
 class Servers(Connections):
@@ -80,3 +82,29 @@ async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, nursery, 
     servers.asked.clear()
     await trio.sleep(10 * WATCH_SECONDS)
     assert len(servers.asked) <= 40
+
+
+async def test_followers_report_an_outage_despite_a_long_hold(nursery, monkeypatch):
+    """Once its client is closed, the watch raises instead of waiting for ever."""
+    monkeypatch.setattr("catalog.node.remote.HOLD_SECONDS", 0.1)
+    server = trio.CancelScope()
+
+    async def serve(task_status):
+        with server:
+            async with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as node:
+                task_status.started(node.address)
+                await trio.sleep_forever()
+
+    async with (
+        connect_node(await nursery.start(serve), hold=3600) as client,
+        client.subscribe(WORKERS) as workers,
+        trio.open_nursery() as readers,
+    ):
+        watch = client.watch(Workers())
+        assert await anext(watch) == await anext(workers) == ()
+        readers.start_soon(anext, watch)
+        server.cancel()
+        await wait_until(lambda: not watch.connected and not workers.connected)
+        readers.cancel_scope.cancel()
+    with pytest.raises(NoServers, match="closed"):
+        await anext(watch)

@@ -293,6 +293,8 @@ class Results(AsyncIterator[T], Generic[T]):
             except Unavailable:
                 self.connected = False
                 await trio.sleep(next(pause))
+                if self._registry.nursery.cancel_scope.cancel_called:  # the registry is closed
+                    raise
                 continue
             self.connected = self._last.known_leader
             if last is None or last.value != self._last.value:

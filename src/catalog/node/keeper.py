@@ -325,7 +325,7 @@ class Keeper:
             numbers.setdefault(kept.table.name, {})[kept.key] = kept._number
         lost = set(await self.ask(RenewRows(self.client, numbers)))
         for kept in rows:
-            if kept._number in lost:
+            if numbers[kept.table.name][kept.key] in lost:  # one block stands for all with its key
                 kept._lose(REMOVED)
             elif kept._number in self._kept:
                 kept._extend(sent)

@@ -30,11 +30,12 @@ from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import DIAL_SECONDS_MAX, SocketConnections, open_connections
 from catalog.rpc.forward import DIAL_PAUSE_SECONDS, Forwarder, RetryBudget, shuffled
 from catalog.rpc.identity import OtherCluster
-from catalog.rpc.request import Answerer, Handler, Request
+from catalog.rpc.request import Answerer, Consistency, Handler, Request
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.query import as_request
 from catalog.store.write import Write
 from catalog.store.writer import Writer
+from catalog.watch.requests import Watch, WatchMany
 from quorumkit.addresses import Address, address_list
 from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
 from quorumkit.nursery import background_tasks
@@ -90,7 +91,11 @@ class RemoteRegistry(Registry):
         request = as_request(request)
         if self._token and not request.acl_token:
             request = evolve_unchecked(request, acl_token=self._token)
-        route: Handler = self._ask_agent if request.ANSWERER is Answerer.AGENT else self._anyone.ask
+        route: Handler = self._anyone.ask
+        if request.ANSWERER is Answerer.AGENT:
+            route = self._ask_agent
+        elif self._hold > HOLD_SECONDS and _follows_changes(request):
+            route = partial(self._anyone.ask, hold=HOLD_SECONDS)
         send: Handler = self._writer.write if isinstance(request, Write) else route
         answer: T = unpacked(await send(request))
         return answer
@@ -171,6 +176,12 @@ class RemoteRegistry(Registry):
             self._list_at = trio.current_time() + LEARN_SECONDS
         if addresses:
             self._servers = shuffled(map(parse_address, filter(None, addresses)), self.random)
+
+
+def _follows_changes(request: Request[Any]) -> bool:
+    """Return true for a poll of a watch or subscription, which is `connected` until that fails."""
+    is_stale = getattr(request, "consistency", None) is Consistency.STALE
+    return isinstance(request, Watch | WatchMany) or (is_stale and request.wait_seconds > 0)
 
 
 @asynccontextmanager
