@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from catalog.errors import CatalogError, Indeterminate, NoServers
+from catalog.node.client import Registry
 from catalog.node.keeper import KeptRow
 from catalog.node.running import RunningNode
+from catalog.watch.subscriptions import BaseSubscription
 from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.portal import Ended
 
 T = TypeVar("T")
+V = TypeVar("V")
+if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
+    import typing_extensions
+
+    R_co = typing_extensions.TypeVar("R_co", bound=Registry, default=Registry, covariant=True)
+else:
+    R_co = TypeVar("R_co", bound=Registry, covariant=True)
 
 
 class KeptRowFacade(Facade[C, KeptRow[T]]):
@@ -28,6 +37,22 @@ class KeptRowFacade(Facade[C, KeptRow[T]]):
     def seconds_left(self) -> float:
         """Return the time for which the row will not expire, even without another renewal."""
         return self.inner.seconds_left()
+
+
+class SubscriptionFacade(Generic[V, T]):
+    """The state of a `catalog.Subscription`."""
+
+    _subscription: BaseSubscription[Any, V, T]
+
+    @property
+    def known(self) -> bool:
+        """True once the first state has been received."""
+        return self._subscription.known
+
+    @property
+    def index(self) -> int:
+        """The log index up to which `view` has all changes; 0 before the first answer."""
+        return self._subscription.index
 
 
 class MemberFacade:

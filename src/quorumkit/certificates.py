@@ -39,6 +39,9 @@ LOOK_SECONDS = 5.0
 EXPIRY_METRIC = "certificate_expiry_seconds"
 EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
 
+TLS_HANDSHAKE = b"\x16\x03"
+"""The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
+
 OTHER_SECRET = f"it has another secret: give both ends the same one ({HOW_TO_GIVE})"
 SECRET_HINT = f"check that both ends have the same secret ({HOW_TO_GIVE})"
 
@@ -286,8 +289,22 @@ def certificate_names(connection: trio.SSLStream[Any] | ssl.SSLObject) -> tuple[
     return tuple(name for kind, name in pairs if kind in ("DNS", "URI"))
 
 
-async def shake_hands(stream: trio.SSLStream[Any], failure: type[Exception]) -> None:
-    """Do the TLS handshake, or raise `failure` with the reason."""
+async def begins_with_tls(stream: trio.SocketStream) -> bool:
+    """Return whether the next bytes start a TLS handshake, without consuming them."""
+    first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
+    return bool(first) and TLS_HANDSHAKE.startswith(first)
+
+
+async def start_tls(
+    raw: trio.SocketStream,
+    contexts: Contexts,
+    failure: type[Exception],
+    *,
+    server_side: bool = False,
+) -> trio.SSLStream[trio.SocketStream]:
+    """Return the encrypted stream after its handshake, or raise `failure` with the reason."""
+    context = contexts.server_context() if server_side else contexts.client_context()
+    stream = trio.SSLStream(raw, context, server_side=server_side, https_compatible=True)
     try:
         await stream.do_handshake()
     except trio.BrokenResourceError as error:
@@ -307,3 +324,4 @@ async def shake_hands(stream: trio.SSLStream[Any], failure: type[Exception]) -> 
         else:
             what = f"{cause.reason or cause}"
         raise failure(f"no TLS with the other end: {what}") from error
+    return stream

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
 
 import quorum.aio
-from catalog.facades import KeptRowFacade, MemberFacade, ended
+from catalog.facades import KeptRowFacade, MemberFacade, R_co, SubscriptionFacade, ended
 from catalog.node import client, remote, replicated, running, server
 from catalog.node import open as opening
 from catalog.node.leader_work import adapted_feature
@@ -34,20 +33,13 @@ from quorumkit.bridge.from_asyncio import (
 )
 from quorumkit.bridge.user_functions import Adapt
 
-T = TypeVar("T")
-V = TypeVar("V")
-C = TypeVar("C")
-if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
-    import typing_extensions
-
+if TYPE_CHECKING:
     from catalog.features.services import subscription as services
     from catalog.features.services.values import Change, View
 
-    R_co = typing_extensions.TypeVar(
-        "R_co", bound=client.Registry, default=client.Registry, covariant=True
-    )
-else:
-    R_co = TypeVar("R_co", bound=client.Registry, covariant=True)
+T = TypeVar("T")
+V = TypeVar("V")
+C = TypeVar("C")
 
 
 class KeptRow(KeptRowFacade[AsyncioCallers, T]):
@@ -62,7 +54,7 @@ class KeptRow(KeptRowFacade[AsyncioCallers, T]):
         await self.callers.run(self.inner.wait_lost, writes=False)
 
 
-class Subscription(AsyncioWatch[V | C], Generic[V, C]):
+class Subscription(AsyncioWatch[V | C], SubscriptionFacade[V, C], Generic[V, C]):
     """An iterator over the updates of a subscription; see `catalog.Subscription`."""
 
     def __init__(self, callers: AsyncioCallers, inner: BaseSubscription[Any, V, C]) -> None:
@@ -78,16 +70,6 @@ class Subscription(AsyncioWatch[V | C], Generic[V, C]):
     def age(self) -> Coroutine[Any, Any, float]:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
         return self._callers.wait(immediate(lambda: self._subscription.age))
-
-    @property
-    def known(self) -> bool:
-        """True once the first state has been received."""
-        return self._subscription.known
-
-    @property
-    def index(self) -> int:
-        """The log index up to which `view` has all changes; 0 before the first answer."""
-        return self._subscription.index
 
     async def lookup(
         self: Subscription[View, Change], *, healthy: bool = True, tag: str | None = None
@@ -126,10 +108,6 @@ class Registry(Facade[AsyncioCallers, R_co]):
         """See `catalog.Registry.keep`."""
         return _keep(self, table, row, exclusive=exclusive)
 
-    async def renew(self, table: BaseTable[Any, Any], key: str = "") -> bool:
-        """See `catalog.Registry.renew`."""
-        return await self.callers.run(lambda: self.inner.renew(table, key), writes=False)
-
     async def read(
         self,
         query: Query[T],
@@ -162,14 +140,6 @@ class Registry(Facade[AsyncioCallers, R_co]):
             ),
         )
 
-    async def backup(self, path: str | Path) -> int:
-        """See `catalog.Registry.backup`."""
-        return await self.callers.run(lambda: self.inner.backup(path), writes=False)
-
-    async def restore(self, path: str | Path) -> int:
-        """See `catalog.Registry.restore`."""
-        return await self.callers.run(lambda: self.inner.restore(path))
-
     def at(self, datacenter: str) -> Registry[Any]:
         """See `catalog.Registry.at`."""
         return Registry(self.callers, self.inner.at(datacenter))
@@ -184,6 +154,9 @@ class Registry(Facade[AsyncioCallers, R_co]):
         """See `catalog.Registry.subscribe`."""
         return open_subscription(self, table, index, value)
 
+    renew = awaited(client.Registry.renew, writes=False)
+    backup = awaited(client.Registry.backup, writes=False)
+    restore = awaited(client.Registry.restore)
     members = awaited(client.Registry.members, writes=False)
     info = awaited(client.Registry.info, writes=False)
 

@@ -16,7 +16,7 @@ from catalog.cluster.bootstrap_task import CALL_SECONDS
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
-from catalog.config.tls import AGENT_ROLES, BaseTrust, SecretTrust, Trust, role_name, server_role
+from catalog.config.tls import AGENT_ROLES, AnyTrust, SecretTrust, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
 from catalog.rpc.connections import Connections, open_connections
 from catalog.rpc.frames import MAGIC, Hello
@@ -56,7 +56,7 @@ class SocketNetwork:
     connections: Connections
     serving: Serving
     config: AgentConfig
-    trust: BaseTrust | None
+    trust: AnyTrust | None
     gossip: rumor.Agent | None = None
     _gossip_began: float = 0.0
 
@@ -137,7 +137,7 @@ class SocketNetwork:
 
 @asynccontextmanager
 async def open_network(
-    config: AgentConfig, trust: BaseTrust | None, wan: str | None = None
+    config: AgentConfig, trust: AnyTrust | None, wan: str | None = None
 ) -> AsyncIterator[SocketNetwork]:
     """Open the port for this data centre and for users, or the one at `wan` for other servers."""
     for module in RAFT_MODULES if config.server else ():

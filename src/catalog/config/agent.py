@@ -23,7 +23,7 @@ from catalog.config import PORT, SERVERS_MAX
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
-from catalog.config.tls import BaseTrust, SecretTrust, Trust, role_name
+from catalog.config.tls import AnyTrust, SecretTrust, Trust, role_name
 from catalog.errors import ConfigError
 from catalog.limits import check_meta, check_name, frozen_mapping
 from quorumkit.addresses import WILDCARDS, address_list, is_srv_name
@@ -296,7 +296,7 @@ class AgentConfig:
             raise ConfigError("the secret also encrypts gossip: leave encrypt and encrypt_wan out")
         return secret
 
-    def trust(self) -> BaseTrust | None:
+    def trust(self) -> AnyTrust | None:
         """Return the certificates for TLS; raise `ConfigError` if the files cannot be used."""
         if secret := self.read_secret():
             return SecretTrust(secret)

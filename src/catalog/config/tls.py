@@ -30,15 +30,10 @@ from attrs import field, frozen
 from catalog.errors import ConfigError, ProtocolError
 from quorumkit.certificates import (
     Certificates,
-    Contexts,
     certificate_names,
     secret_contexts,
-    shake_hands,
     uses_secret,
 )
-
-TLS_HANDSHAKE = b"\x16\x03"
-"""The first bytes of a TLS handshake (RFC 8446, 5.1)."""
 
 SecureStream: TypeAlias = trio.SSLStream[trio.SocketStream]
 Stream: TypeAlias = trio.SocketStream | SecureStream
@@ -58,26 +53,7 @@ def server_role(datacenter: str) -> str:
     return role_name("server", datacenter)
 
 
-class BaseTrust:
-    """The handshakes, which are the same with certificate files (`Trust`) and with a secret."""
-
-    certificates: Contexts
-
-    async def dial(self, stream: trio.SocketStream) -> SecureStream:
-        """Start TLS as the caller; raise `ProtocolError` unless the certificate is valid."""
-        secure = trio.SSLStream(stream, self.certificates.client_context(), https_compatible=True)
-        await shake_hands(secure, ProtocolError)
-        return secure
-
-    async def accept(self, stream: trio.SocketStream) -> SecureStream:
-        """Start TLS as the callee; raise `ProtocolError` unless the certificate is valid."""
-        context = self.certificates.server_context()
-        secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
-        await shake_hands(secure, ProtocolError)
-        return secure
-
-
-class SecretTrust(BaseTrust):
+class SecretTrust:
     """TLS among the holders of a secret."""
 
     def __init__(self, secret: str) -> None:
@@ -85,7 +61,7 @@ class SecretTrust(BaseTrust):
 
 
 @frozen
-class Trust(BaseTrust):
+class Trust:
     """The certificate files (PEM) of an agent or a user.
 
     Certificates are checked when connections are made, so an expired one ends no open connection.
@@ -139,10 +115,7 @@ class Trust(BaseTrust):
         return expires
 
 
-async def begins_with_tls(stream: trio.SocketStream) -> bool:
-    """Return whether the next bytes start a TLS handshake, without consuming them."""
-    first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
-    return bool(first) and TLS_HANDSHAKE.startswith(first)
+AnyTrust: TypeAlias = Trust | SecretTrust
 
 
 def check_names(stream: Stream, names: Iterable[str]) -> None:

@@ -11,16 +11,15 @@ import errno
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from logging import DEBUG, ERROR, WARNING
-from typing import Final
+from logging import ERROR, WARNING
+from typing import Final, cast
 
 import trio
 
 from catalog.errors import StartError
 from catalog.log import log_event
 from quorumkit.addresses import Address, format_address
-from quorumkit.listeners import open_tcp_listeners
-from quorumkit.system import PORT_TAKEN, open_socket
+from rumor.trio.ports import open_sockets
 
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
@@ -35,8 +34,6 @@ POLL_SECONDS = 0.01
 """The interval for peeking again at a connection that has sent only one to three bytes."""
 FULL_SECONDS = 0.1
 """Pause after the process has run out of file descriptors."""
-PORT_ATTEMPTS_MAX = 32
-"""Attempts to find a port that is free for both TCP and UDP."""
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
@@ -182,34 +179,13 @@ async def open_listener(
 
 
 async def _listen(bind: Address) -> trio.SocketListener:
-    _, port = bind
     try:
-        for attempt in range(PORT_ATTEMPTS_MAX):
-            first, *others = await open_tcp_listeners(bind)
-            for other in others:  # a name with several addresses: the first is advertised
-                await other.aclose()
-            if _is_free_for_udp(first.socket.getsockname()[:2]):
-                return first
-            await first.aclose()
-            if port:
-                raise OSError(errno.EADDRINUSE, "the UDP port is in use")  # noqa: TRY301
-            text = "attempt %(attempt)d at a free port failed"
-            log_event(DEBUG, "port_taken", text, attempt=attempt)
-        raise OSError(errno.EADDRINUSE, "no port is free for both TCP and UDP")  # noqa: TRY301
+        # The address is advertised, so a host name must give the same one as in earlier releases.
+        port = await open_sockets(bind, ipv4_first=False)
     except OSError as error:
         reason = error.strerror or str(error)
         if error.errno == errno.EADDRINUSE:
             reason = "another process listens there; stop it, or choose another port with bind"
         raise StartError(f"cannot listen at {format_address(bind)}: {reason}") from error
-
-
-def _is_free_for_udp(address: Address) -> bool:
-    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-    with open_socket(family, socket.SOCK_DGRAM) as udp:
-        try:
-            udp.bind(address)
-        except OSError as error:
-            if error.errno not in PORT_TAKEN:
-                raise
-            return False
-    return True
+    port.close()  # only UDP, which gossip opens again
+    return cast("trio.SocketListener", port.listener)

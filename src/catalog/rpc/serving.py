@@ -21,9 +21,8 @@ from attrs import evolve
 
 from catalog.config.tls import (
     AGENT_ROLES,
-    BaseTrust,
+    AnyTrust,
     Stream,
-    begins_with_tls,
     check_names,
     check_role,
 )
@@ -50,6 +49,7 @@ from catalog.rpc.identity import ClusterIdentity
 from catalog.rpc.request import CALLER_ADDRESS, Request, Streaming
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.rpc.workers import Workers
+from quorumkit.certificates import begins_with_tls, start_tls
 from quorumkit.errors import first_error
 from quorumkit.listeners import peer_host
 from quorumkit.secret import HOW_TO_GIVE
@@ -103,7 +103,7 @@ class Serving:
         name: str,
         datacenter: str = "",
         identity: ClusterIdentity | None = None,
-        trust: BaseTrust | None = None,
+        trust: AnyTrust | None = None,
         claims: Callable[[Hello], Sequence[str]] | None = None,
         per_host_max: int = PER_HOST_MAX,
     ) -> None:
@@ -246,7 +246,7 @@ class Serving:
             raise ProtocolError(
                 "the caller does not use TLS, this agent does: give it the secret, or certificates"
             )
-        return await self._trust.accept(raw)
+        return await start_tls(raw, self._trust.certificates, ProtocolError, server_side=True)
 
 
 def _answer_by_role(

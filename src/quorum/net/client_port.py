@@ -23,14 +23,13 @@ from quorum.net.connection import (
     HANDSHAKE_TIMEOUT,
     NO_TLS_HERE,
     SILENT_CHECKS_MAX,
-    TLS_HANDSHAKE,
     Connection,
     Stream,
     read_magic,
 )
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.net.tls import BaseTls, Tls
-from quorumkit.certificates import certificate_names
+from quorumkit.certificates import begins_with_tls, certificate_names
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
 
@@ -149,11 +148,9 @@ class ClientPort:
 
 async def _refuse_tls(raw: trio.abc.Stream) -> None:
     """Raise `ProtocolError` if a client begins a TLS handshake."""
-    if isinstance(raw, trio.SocketStream):
-        first = await raw.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
-        if first == TLS_HANDSHAKE:
-            await raw.receive_some()  # closing with unread data would reset the connection
-            raise ProtocolError(NO_TLS_HERE)
+    if isinstance(raw, trio.SocketStream) and await begins_with_tls(raw):
+        await raw.receive_some()  # closing with unread data would reset the connection
+        raise ProtocolError(NO_TLS_HERE)
 
 
 @asynccontextmanager

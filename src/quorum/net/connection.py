@@ -32,12 +32,9 @@ import trio
 from quorum.errors import ProtocolError
 from quorum.net.framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
-from quorumkit.certificates import SECRET_HINT
+from quorumkit.certificates import SECRET_HINT, TLS_HANDSHAKE
 from quorumkit.listeners import peer_host
 from quorumkit.system import direct_socket
-
-TLS_HANDSHAKE = b"\x16\x03"
-"""The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
 
 NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
 

@@ -26,15 +26,16 @@ from attrs import field, frozen
 
 from quorum.errors import ConfigError, ProtocolError
 from quorum.log import log_event
-from quorum.net.connection import TLS_HANDSHAKE, SecureStream, read_magic, tune
+from quorum.net.connection import SecureStream, read_magic, tune
 from quorum.net.framing import MAGIC
 from quorumkit.certificates import (
+    TLS_HANDSHAKE,
     CertificateExpiry,
     Certificates,
     Contexts,
     certificate_names,
     secret_contexts,
-    shake_hands,
+    start_tls,
     uses_secret,
 )
 from quorumkit.secret import read_secret
@@ -64,8 +65,7 @@ class BaseTls:
         """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
         tune(stream)
         await stream.send_all(MAGIC)
-        secure = trio.SSLStream(stream, self.client_context(), https_compatible=True)
-        await shake_hands(secure, ProtocolError)
+        secure = await start_tls(stream, self._certificates, ProtocolError)
         check_server_name(secure, name)
         return secure
 
@@ -88,14 +88,7 @@ class BaseTls:
             raise ProtocolError(
                 "the caller does not use TLS, this server does: give it the secret, or certificates"
             )
-        secure = trio.SSLStream(
-            stream,
-            self._certificates.server_context(),
-            server_side=True,
-            https_compatible=True,
-        )
-        await shake_hands(secure, ProtocolError)
-        return secure
+        return await start_tls(stream, self._certificates, ProtocolError, server_side=True)
 
 
 @frozen

@@ -112,11 +112,12 @@ async def open_sockets(
     bind: Address,
     *,
     listener: trio.abc.Listener[trio.abc.Stream] | None = None,
+    ipv4_first: bool = True,
 ) -> SocketPort:
     """Open UDP and TCP at `bind`, or only UDP if there is a listener already.
 
     The host ``::`` stands for all addresses of the machine, IPv6 and IPv4. Of the addresses of a
-    host name, UDP and TCP use the same one, and IPv4 comes first.
+    host name, UDP and TCP use the same one. Without `ipv4_first`, the system's order decides.
     """
     host, number = bind
     if listener is not None:
@@ -124,7 +125,9 @@ async def open_sockets(
         return SocketPort(_address_of(udp), listener, udp)
     for attempt in range(PORT_ATTEMPTS_MAX):
         listeners = await open_tcp_listeners((host, number))
-        tcp, *others = sorted(listeners, key=lambda one: one.socket.family != socket.AF_INET)
+        if ipv4_first:
+            listeners.sort(key=lambda one: one.socket.family != socket.AF_INET)
+        tcp, *others = listeners
         for other in others:
             await other.aclose()
         chosen_host, chosen_number, *_ = tcp.socket.getsockname()

@@ -22,7 +22,7 @@ from catalog.rpc.errors import Unreachable
 from catalog.rpc.frames import MAGIC
 from catalog.wan.requests import Datacenters
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
-from quorumkit.certificates import certificate_names
+from quorumkit.certificates import certificate_names, start_tls
 
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
@@ -205,7 +205,7 @@ async def test_certificates_are_renewed_while_it_runs(agents, issue):
         stream = await trio.open_tcp_stream(host, int(port))
         async with stream:
             await stream.send_all(MAGIC)
-            return certificate_names(await user.dial(stream))
+            return certificate_names(await start_tls(stream, user.certificates, ValueError))
 
     assert ("s1", ROLE) == await names()
     renewed = issue("s1", "renewed", ROLE)
