@@ -48,10 +48,11 @@ async def test_a_watch_yields_each_different_result(autojump_clock):
     assert [3, 3, 5, 6] == [after for after, _ in registry.asked[1:]]
 
 
-async def test_a_watch_outlasts_an_outage(autojump_clock):
+async def test_a_watch_outlasts_an_outage(autojump_clock, nursery):
     """It continues from its last index."""
     registry = Scripted(NoLeader("none"), Reply("a", 3), NoLeader("none"), Reply("b", 4))
 
+    registry.nursery = nursery
     assert ["a", "b"] == await results(registry)
 
 

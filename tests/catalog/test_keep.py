@@ -123,6 +123,7 @@ async def test_a_block_outlasts_an_outage_and_writes_its_latest_row_again(autoju
 
 
 async def test_all_blocks_of_a_client_share_their_row_again_after_its_loss(autojump_clock, cluster):
+    """One renewal stands for both blocks, and the row stays when only one of them ends."""
     node = cluster.nodes["c1"]
     async with node.keep(WORKERS, LLAMA):
         async with node.keep(WORKERS, LLAMA):

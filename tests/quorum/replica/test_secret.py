@@ -132,6 +132,7 @@ async def test_the_secret_is_replaced_without_an_outage(site):
 
 
 async def test_a_watch_outlasts_an_outage_but_not_its_secret_or_its_client(site):
+    """It raises only when waiting cannot help."""
     members = {"n1": site.members["n1"]}
     await site.start("n1", members=members, secret=OLD)
     async with quorum.connect(members.values(), secret=OLD, timeout=0.2) as client:
