@@ -7,14 +7,36 @@ import shutil
 import sqlite3
 from contextlib import closing
 
+import cbor2
 import pytest
 
 from apps.sqlite.tests.cluster import PATIENCE, Cluster
+from quorum import Replicated
 from quorum.batteries import Schedules, every, hold
 from quorum.blocking import connect
 from quorum.cli.app import main as quorum_command
+from quorum.machine.session_requests import open_request
+from quorum_sqlite.machine import Step
+from quorum_sqlite.schedules import _is_call
 
-pytestmark = pytest.mark.long
+
+def test_sessions_and_activations_are_calls():
+    """A client's commands, alone or in a batch, have the prefix of a session too."""
+    schedules = Replicated(Schedules())
+
+    assert _is_call(open_request(1000))
+    assert _is_call(schedules.encode_numbering())
+    assert _is_call(schedules.encode_schema())
+    assert _is_call(schedules.encode_schema(numbering=True))
+
+
+@pytest.mark.parametrize("sender", ["ann", "zürich-1.database.example:7000"])
+@pytest.mark.parametrize("turn", [[], [7]], ids=["0.4", "present"])
+def test_a_write_is_recognized_without_decoding_its_pages(sender, turn):
+    """Its first bytes are enough."""
+    write = [Step.WRITE, b"", b"id", 1, 0, 1, {0: [(0, bytes(4096))]}]
+
+    assert not _is_call(cbor2.dumps([sender, [write], *turn])[:100])
 
 
 def run_job(cluster: Cluster) -> int:
@@ -38,6 +60,7 @@ def run_job(cluster: Cluster) -> int:
     return len(tokens)
 
 
+@pytest.mark.long
 def test_jobs_and_rows_agree_after_a_crash_and_after_a_restore(tmp_path):
     """One backup has both. The crash finds some runs in a snapshot, and some only in the log."""
     backup = str(tmp_path / "backup")

@@ -7,6 +7,7 @@ is saved in the header of their checkpoints and snapshots.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from io import BytesIO
 from typing import Any, Final
 
 import cbor2
@@ -20,6 +21,9 @@ from quorum_sqlite.machine import PageMachine, State, Step
 
 CALL: Final = -1
 """The step in which `PageMachine` hands an entry back to us. It is never in Raft's log."""
+
+_CBOR_MAP: Final = range(0xA0, 0xC0)
+"""The first byte of an encoded dict; see RFC 8949, section 3.1."""
 
 
 class PagesAndSchedules(PageMachine):
@@ -96,5 +100,11 @@ class PagesAndSchedules(PageMachine):
 
 
 def _is_call(payload: bytes) -> bool:
-    """A call is in a session, or has a dict of arguments where other entries have their steps."""
-    return payload.startswith(MAGIC) or isinstance(cbor2.loads(payload)[1], dict)
+    """A call is in a session, or has a dict of arguments where other entries have their steps.
+
+    Both follow a name in a short list. Only that name is decoded, because steps can be large.
+    """
+    if payload.startswith(MAGIC):
+        return True
+    name = cbor2.load(BytesIO(payload[1:]))
+    return payload[len(cbor2.dumps([name]))] in _CBOR_MAP
