@@ -178,7 +178,7 @@ class Schedules(FormerSchedules):
             record.end_run(run)
             record.revision += 1
             if not error:
-                record.avoided.pop()
+                record.avoided.pop()  # `claim` has added this run's worker
 
     def _time_for(self, worker: str, clock: float, at: Moment) -> float | None:
         """See `ClockVote.time_for`. A vote also shows which workers have died."""

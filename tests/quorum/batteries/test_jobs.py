@@ -200,6 +200,22 @@ def test_a_worker_of_0_4_finishes_its_run_and_is_then_told_to_upgrade():
     assert 1 == state.jobs()["sweep"].successes
 
 
+def test_an_interrupted_run_of_0_4_is_completed_by_a_newer_worker():
+    """The old record avoids nobody, and neither does the one after the success."""
+    state, due = Schedules(), START + timedelta(seconds=10)
+    token, _ = state.acquire("sweep", "old/1", 15.0, Moment(1, 5.0))
+    state.plan("sweep", token, "every 0:00:10", START, due)
+    run = RunStatus(due, attempt=1, copy="old/1", token=token, began=due)
+    state.begin("sweep", run, START, due + timedelta(seconds=10))
+
+    repeated = claim(state, "new/1", 30, due=20)
+    for _ in range(2):  # a worker sends it again if the answer is lost
+        state.complete("sweep", repeated.token, repeated.began, "")
+
+    assert (due, 2) == (repeated.due, repeated.attempt)
+    assert (1, []) == (state.jobs()["sweep"].successes, state.record("sweep").avoided)
+
+
 def events(caplog):
     return [one.event for one in caplog.records]
 
