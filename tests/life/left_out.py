@@ -20,20 +20,7 @@ LEFT_OUT = {
             "Servers of `serve_and_connect`. A busy worker would slow the whole cluster, so the "
             "servers are those of `quorum serve`."
         ),
-        (
-            "A job that hangs, kills its worker, or fails on one machine. No fault is known, but "
-            "the shop has no such job yet."
-        ),
     ],
-    "sqlite": [
-        (
-            "Connections that stay open through a restore or a recovery. Django opens one for "
-            "each request here, so only `apps/sqlite/tests/test_faults.py` has them."
-        ),
-        (
-            "Large commits or slow writers on several machines at once. One machine at a time "
-            "sends a large batch here, so only `apps/sqlite/tests/test_turn.py` has them."
-        ),
-    ],
+    "sqlite": [],
     "registry": [_EDITED_RESULT],
 }

@@ -11,8 +11,11 @@ import shutil
 import signal
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from random import Random
+from tempfile import mkdtemp
 from typing import TypeAlias
 
 from tests.life.load import ONE_ORDER
@@ -179,6 +182,21 @@ def recover(site: Site, random: Random) -> None:
     _rebuild_cluster(site, survivor)
 
 
+def strain(site: Site, random: Random) -> None:
+    """All machines at once send large batches, and then have slow writers or bad jobs."""
+    folder = Path(mkdtemp(prefix="strain-", dir=site.home))
+
+    def strain_from(machine: Machine) -> None:
+        for batch in site.kind.missed_batches:
+            site.place(machine, batch)
+        # A program that dies is started again, as by a supervisor.
+        program = partial(site.kind.misbehave, machine, site.run, folder)
+        site.wait_until(f"the program on {machine} has done its work", program)
+
+    with ThreadPoolExecutor(len(site.machines)) as pool:
+        list(pool.map(strain_from, site.machines))
+
+
 def _choose_victim(site: Site, random: Random) -> Machine:
     """Choose the leader half of the time. The seed decides the role, and not the name."""
     leader = site.wait_ready()
@@ -251,5 +269,6 @@ LATER_STEPS = _by_name(
     roll_out,
     restore,
     recover,
+    strain,
 )
 STEPS = BEGINNINGS | LATER_STEPS

@@ -59,6 +59,9 @@ class Kind(ABC):
     def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing
         """Prepare a new cluster for the first workers."""
 
+    def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:  # noqa: B027 - optional
+        """Run a troublesome program. All machines do so at once, and share the empty folder."""
+
 
 def serve_options(machine: Machine) -> str:
     """Return the options that `quorum serve` and `quorum-sqlite serve` have in common."""

@@ -48,6 +48,10 @@ class ReplicatedClass(Kind):
         servers = machine.members | {machine.name: machine.address}
         return {"SHOP_SERVERS": ",".join(servers.values())}
 
+    def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:
+        program = Path(__file__).with_name("bad_jobs.py")
+        run(machine, f"python -P {program} {machine} {machine.address} {folder}")
+
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         orders: Orders = {}
         while True:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -23,6 +24,16 @@ class Migration(migrations.Migration):
     ]
 """
 """Django rebuilds the table for this, so the whole database is written in one commit."""
+
+SLOW_WRITER = """\
+import os, sqlite3, time
+
+with sqlite3.connect(os.environ["SHOP_DATABASE"], timeout=60) as db:
+    db.execute("BEGIN IMMEDIATE")
+    db.execute("CREATE TABLE IF NOT EXISTS reports (text)")
+    time.sleep(6)
+    db.execute("INSERT INTO reports VALUES ('slow')")
+"""
 
 
 def database_of(machine: Machine) -> Path:
@@ -53,6 +64,10 @@ class Sqlite(Kind):
 
     def install(self, machine: Machine, run: Run) -> None:
         run(machine, "python -m django migrate")
+
+    def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:
+        program = f"python -c {shlex.quote(SLOW_WRITER)}"
+        run(machine, f"quorum-sqlite run --database {database_of(machine)} -- {program}")
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         file = machine.folder / "export.sqlite3"

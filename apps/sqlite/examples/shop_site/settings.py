@@ -9,6 +9,7 @@ DATABASES = {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": quorum_sqlite.declare(os.environ["SHOP_DATABASE"]),
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
+        "CONN_MAX_AGE": None,  # a connection can stay open, even through a restore
     }
 }
 
