@@ -74,7 +74,10 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
     if statistics.stalled:
         return "the disk has stalled: a write is under way for longer than disk_grace"
     if statistics.difference is not None:
-        return f"{statistics.difference}. {CHOOSE_A_STATE}"
+        return (
+            f"{statistics.difference}. It repairs itself once it runs the leader's code, so undo "
+            f"or complete a rollout. {CHOOSE_A_STATE}"
+        )
     if statistics.needs_state:
         return "its log gives another state with this code, so it waits for the leader's state"
     if statistics.leader is None:

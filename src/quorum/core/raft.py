@@ -125,6 +125,7 @@ class Raft:
         applied: Index = 0,
         code: int = 0,
         difference: Difference | None = None,
+        agreed: Index = 0,
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
 
@@ -156,6 +157,7 @@ class Raft:
             applying=applied or log.mark.index,
         )
         comparison.start(state, code, difference)
+        state.comparison.agreed_before_start = agreed
         if config.lease_drift is not None:
             # This server may have promised a leader before the restart not to vote (see `lease`).
             state.heard = now
@@ -219,6 +221,10 @@ class Raft:
     def is_outvoted(self) -> bool:
         """True while this server's state is known to be wrong."""
         return self._state.outvoted
+
+    def last_agreed(self) -> Index:
+        """Return the last entry at which the state was right, which is `agreed` after a restart."""
+        return self._state.comparison.last_agreed
 
     @property
     def snapshot_mark(self) -> SnapshotMark:

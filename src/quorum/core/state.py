@@ -127,6 +127,7 @@ class Comparison:
     """The newest index at which the right state is known."""
     agreed: Index = 0
     """The newest index at which our state was right."""
+    agreed_before_start: Index = 0
     difference: Difference | None = None
     """The last finding. It stays after a repair; `State.outvoted` says whether it still holds."""
     code: int = 0
@@ -150,6 +151,11 @@ class Comparison:
     """The environment of each peer that was last compared with ours."""
     next_exchange: float = float("-inf")
     next_hand_over: float = float("-inf")
+
+    @property
+    def last_agreed(self) -> Index:
+        """The index after which a difference must have arisen, even before the first comparison."""
+        return self.agreed or self.agreed_before_start
 
 
 @define(kw_only=True, eq=False, repr=False)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from logging import INFO, WARNING
+from logging import DEBUG, INFO, WARNING
 from math import inf
 from pathlib import Path
 from random import Random
@@ -58,6 +58,7 @@ from quorumkit.addresses import WILDCARDS, Address, check_address, format_addres
 from quorumkit.certificates import certificate_names, uses_secret
 from quorumkit.dialler import DialError, Dialler, on_trio
 from quorumkit.listeners import open_tcp_listeners, peer_host
+from quorumkit.outage import Outage
 
 __all__ = ["MAGIC", "TcpLinks"]
 
@@ -195,6 +196,7 @@ class TcpLinks:
         """
         self._own = OwnIdentity(ANONYMOUS)
         self._accepted = 0
+        self._refusals = Outage()
         self._snapshots = 0
         self._snapshot_rate = snapshot_rate
         self._resume_cache = transfer.ResumeCache()
@@ -368,7 +370,7 @@ class TcpLinks:
             await trio.aclose_forcefully(raw)
             return
         self._accepted += 1
-        caller = "a stranger"
+        caller, host = None, peer_host(raw, "an unknown address")
         try:
             with trio.fail_after(HANDSHAKE_TIMEOUT):
                 stream, hello, reader = await self._welcome(raw)
@@ -387,16 +389,19 @@ class TcpLinks:
                 peer.check_caller(hello.identity)
                 await self._exchange_messages(stream, reader, peer, hello)
         except trio.TooSlowError:
-            self._log_closed(caller, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
+            self._log_closed(caller, host, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
-            self._log_closed(caller, str(error) or "it closed the connection")
+            self._log_closed(caller, host, str(error) or "it closed the connection")
         finally:
             self._accepted -= 1
             await trio.aclose_forcefully(raw)
 
-    def _log_closed(self, caller: str, why: str) -> None:
+    def _log_closed(self, caller: NodeId | None, host: str, why: str) -> None:
+        """Warn of strangers only now and then, because a refused server keeps coming back."""
+        level = WARNING if caller or self._refusals.failed(why, trio.current_time()) else DEBUG
+        peer = caller or f"a stranger at {host}"
         text = "%(server)s closes the connection from %(peer)s: %(error)s"
-        log_event(WARNING, "connection_closed", text, server=self.id, peer=caller, error=why)
+        log_event(level, "connection_closed", text, server=self.id, peer=peer, error=why)
 
     async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
         ours = self._hello()

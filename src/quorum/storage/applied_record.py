@@ -1,6 +1,7 @@
 """The record of what a server has applied, with which it checks its replay after a crash. No I/O.
 
-    progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests; one sector
+    progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests
+               length u32 · CRC-32 u32 · agreed index u64, which 0.4 ignores; one sector in all
     code       length u32 · CRC-32 u32 · JSON: the server ID, the code's identity, a difference
 
 The progress is overwritten before each answer, and synced a little later. So it survives a crash of
@@ -18,7 +19,7 @@ from zlib import crc32
 
 from attrs import astuple, frozen
 
-from quorum.core.messages import DIGEST_BYTES, Digest, ServerId, Term
+from quorum.core.messages import DIGEST_BYTES, Digest, Index, ServerId, Term
 from quorum.core.state import Difference
 from quorum.storage.record_format import SECTOR
 
@@ -47,14 +48,17 @@ class AppliedRecord:
     """
     difference: Difference | None
     """The finding, if the server is outvoted."""
+    agreed: Index
+    """The last entry at which a comparison had found the state right; 0 if none is known."""
 
 
 def pack_progress(
-    digests: Iterable[Digest], term: Term, led_term: Term, *, is_outvoted: bool
+    digests: Iterable[Digest], term: Term, led_term: Term, *, is_outvoted: bool, agreed: Index = 0
 ) -> bytes:
     """Encode the first part of a record, without its padding."""
     rows = [_DIGEST.pack(d.index, d.results, d.format, bool(d.state), d.state) for d in digests]
-    return _sealed(_STOP.pack(term, led_term, is_outvoted) + b"".join(rows))
+    progress = _STOP.pack(term, led_term, is_outvoted) + b"".join(rows)
+    return _sealed(progress) + _sealed(agreed.to_bytes(8, "little"))
 
 
 def pack_record(
@@ -88,10 +92,14 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
         ]
     except (ValueError, struct.error):
         return None
+    try:
+        agreed = int.from_bytes(_unsealed(data[_HEAD.size + len(progress) :]), "little")
+    except ValueError:
+        agreed = 0  # 0.4 has left the end of a longer progress here
     digests.sort(key=lambda digest: digest.index)
     code = sum(described["code"].values())
     # 0.4 has only the flag, and so has a server that crashed right after the finding.
-    first, last, others, *_ = described.get("difference") or (1, digests[-1].index, ())
+    first, last, others, *_ = described.get("difference") or (agreed + 1, digests[-1].index, ())
     return AppliedRecord(
         server_id=described["server_id"],
         code=code,
@@ -100,6 +108,7 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
         term=term,
         led_term=led_term,
         difference=Difference(first, last, tuple(others)) if is_outvoted else None,
+        agreed=agreed,
     )
 
 

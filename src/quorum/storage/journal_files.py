@@ -533,11 +533,14 @@ def _founding(members: Members) -> str:
 
 
 def _warn_members_ignored(server: NodeId, given: Members, stored: Members) -> None:
+    advice = "change them with `quorum members`"
+    if given.everyone == (server,):
+        advice = "give it its `name` and a `join`, or an empty disk may start a second cluster"
     log_event(
         WARNING,
         "members_ignored",
         "%(server)s ignores the bootstrap members %(given)s, because it has data. The members are "
-        "%(members)s; change them with `quorum members`",
+        f"%(members)s; {advice}",
         server=server,
         given=", ".join(given.everyone),
         members=", ".join(stored.everyone),

@@ -156,7 +156,7 @@ class Loop:
             )
             if code is not None:
                 server_id = self.core.identity.server_id
-                self.recorder = Recorder(code, storage, digests, server_id)
+                self.recorder = Recorder(code, storage, digests, server_id, self.core.last_agreed)
                 self.recorder.difference = self.core.statistics().difference
                 digests.on_digest = self.recorder.digested
         self.snapshots = SnapshotTaker(

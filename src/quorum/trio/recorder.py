@@ -9,12 +9,13 @@ Otherwise the record gets the digests that the `DigestTaker` takes about a secon
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from logging import WARNING
 from typing import Final
 
 import trio
 
-from quorum.core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
+from quorum.core.messages import Digest, Entries, Index, Kind, ServerId, SnapshotMark, Term
 from quorum.core.state import Difference
 from quorum.log import log_event
 from quorum.machine.command_code import CommandCode
@@ -60,6 +61,7 @@ class Recorder:
         storage: Storage,
         digests: DigestTaker,
         server_id: ServerId,
+        last_agreed: Callable[[], Index],
     ) -> None:
         self.code = code
         self.has_own_code = bool(code.identity)
@@ -69,6 +71,7 @@ class Recorder:
         self.is_recording = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._server_id = digests, server_id
+        self._last_agreed = last_agreed
         self._storage = storage if isinstance(storage, KeepsAppliedRecord) else None
         self._snapshots: deque[Digest] = deque(maxlen=2)
         """The checksums of results at the two newest snapshots. A replay begins at one of them."""
@@ -179,7 +182,8 @@ class Recorder:
     def _progress(self, led_term: Term) -> bytes:
         states = () if self._state is None else (self._state,)
         digests = (*self._snapshots, *states, self._digests.position())
-        return pack_progress(digests, self._term, led_term, is_outvoted=self.difference is not None)
+        is_outvoted, agreed = self.difference is not None, self._last_agreed()
+        return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted, agreed=agreed)
 
     def _take_digest(self) -> None:
         """Take a digest now if that is quick. Otherwise overdraw the budget, to stop trying."""

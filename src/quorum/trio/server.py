@@ -591,9 +591,9 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
         log_event(
             WARNING,
             "waiting",
-            "%(server)s has no members, and no leader has contacted it. To bootstrap a cluster, "
-            "give its storage `members=`; to join one, call `add_member` on a server of the "
-            "cluster, or give `serve` a `join` that it can reach",
+            "%(server)s has no members, and no leader has contacted it. To found a cluster, "
+            "list it in `members`, as `%(server)s=HOST:PORT`, and empty its directory. To join "
+            "one, give it a `join` that it can reach, or call `add_member` in that cluster",
             server=statistics.id,
         )
     elif not statistics.removed:  # a removed server has already logged why it has no leader
@@ -650,6 +650,8 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         applied=applied,
         code=code.identity if code else 0,
         difference=record.difference if record else None,
+        # The entries after the snapshot run again, perhaps with another effect.
+        agreed=min(record.agreed, recovered.mark.index) if record else 0,
     )
     loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
     if kept is not None:

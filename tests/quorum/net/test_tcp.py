@@ -284,6 +284,17 @@ async def test_a_hostile_frame_ends_its_connection_only(nursery, attack, caplog)
     assert [("ann", TimeoutNow(1))] == mailbox.messages
 
 
+async def test_a_stranger_that_keeps_calling_is_reported_once_with_its_address(nursery, caplog):
+    """A server with a retired secret calls several times in a second."""
+    bob, _ = await open_links(nursery, "bob")
+    for _ in range(3):
+        async with await call(bob) as stream:
+            await stream.send_eof()
+            async for _ in stream:
+                pass
+    assert 1 == caplog.text.count("closes the connection from a stranger at 127.0.0.1")
+
+
 async def test_a_silent_caller_is_disconnected(nursery, monkeypatch, caplog):
     """A connection without a Hello does not keep its place."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)

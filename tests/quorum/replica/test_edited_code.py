@@ -361,7 +361,9 @@ async def test_one_command_accepts_one_replay(tmp_path):
         with pytest.raises(MachineFailed) as refusal:
             await servers.run(CHECKED)
         assert f"`quorum accept {tmp_path / 'a'}`" in str(refusal.value)
+        (tmp_path / "a/accepted").touch(0o600)  # as a strict umask would create it
         assert 0 == main(["accept", str(tmp_path / "a")])
+        assert (tmp_path / "a/accepted").stat().st_mode & 0o004
         await servers.run(CHECKED)
         assert ["eva"] == await servers.names("a")
         await servers.end(kill=True)
@@ -410,6 +412,24 @@ async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, 
         await servers.run(OLD, "a")
         assert await servers.is_ready_soon("a")
         assert ["eva", "al"] == await servers.names("a")
+
+
+async def test_the_reported_range_spares_what_was_compared_before_the_restart(autojump_clock):
+    """Otherwise each rollout would cast doubt on all answers since the first entry."""
+    async with written("abc") as servers:
+        await (await servers.leader()).transfer_leadership("b")
+        await servers.add("b", "cy")  # so the first entry that "a" misses is a call
+        await trio.sleep(5)
+        compared = servers.servers["a"].statistics().compared
+        await servers.add("b", "dan")
+        await servers.names("a")
+        await servers.end("a", kill=False)
+        await servers.add("b", "fay")
+        await servers.run(SUFFIXED, "a")
+        assert not await servers.is_ready_soon("a")
+        statistics = servers.servers["a"].statistics()
+        assert 0 < compared < statistics.difference.first
+        assert "undo or complete a rollout" in check(statistics).why
 
 
 async def test_a_busy_server_is_compared_right_after_its_start(autojump_clock, monkeypatch):

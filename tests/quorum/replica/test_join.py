@@ -55,8 +55,11 @@ async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_addre
         await site.wait_whole(site.members)
 
 
-async def test_the_founder_becomes_a_joiner_too(site):
+async def test_the_founder_becomes_a_joiner_too(site, caplog):
     await grow(site)
+    await site.stop("n1")
+    await start(site, "n1")
+    assert "give it its `name` and a `join`" in caplog.text
     for disk in ("n1", "empty"):
         await site.stop("n1")
         await start(site, "n1", disk=disk, members=None, join=site.members["n2"])

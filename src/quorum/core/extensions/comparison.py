@@ -232,7 +232,7 @@ def _rejoin_jury(state: State, index: Index) -> None:
 
 def _differ(state: State, index: Index, others: list[NodeId]) -> None:
     comparison = state.comparison
-    first, last = min(comparison.agreed + 1, index), max(index, state.applying)
+    first, last = min(comparison.last_agreed + 1, index), max(index, state.applying)
     comparison.difference, state.outvoted = Difference(first, last, tuple(others)), True
     comparison.is_backed_up = comparison.has_restarted = False
     text = (
