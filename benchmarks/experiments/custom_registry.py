@@ -1,6 +1,6 @@
 """The CPU time of a custom registry's server: for routers that watch, and for rows that expire.
 
-This file imports nothing from `benchmarks`, so another release can run it as a script.
+This file imports nothing from `benchmarks`, so the Python of release 0.3 can run it as a script.
 That release has no `keep`, and renews each row three times in a period, as its guide says.
 """
 
@@ -12,7 +12,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
 
 import trio
 from attrs import frozen
@@ -83,12 +82,6 @@ async def watch(address: str, cpu: Callable[[], float], options: argparse.Namesp
             async for workers in router.watch(Workers()):
                 seen[number] = workers[0].load
 
-    async def write(writer: catalog.Registry, row: Worker, task_status: trio.TaskStatus) -> None:
-        async with writer.keep(WORKERS, row) if HAS_KEEP else nullcontext():
-            await writer.do(Report(row))
-            task_status.started()
-            await trio.sleep_forever()
-
     async def wait_until_all_have(load: int) -> None:
         while list(seen.values()) != [load] * routers:  # noqa: ASYNC110 - it is not measured
             await trio.sleep(0.05)
@@ -96,7 +89,7 @@ async def watch(address: str, cpu: Callable[[], float], options: argparse.Namesp
 
     async with catalog.connect_node(address, hold=60) as writer, trio.open_nursery() as nursery:
         for number in range(WATCHED_ROWS):
-            await nursery.start(write, writer, Worker(f"w{number:03}"))
+            await writer.do(Report(Worker(f"w{number:03}")))
         for number in range(routers):
             nursery.start_soon(route, number)
         await wait_until_all_have(0)

@@ -19,7 +19,7 @@ import trio
 from attrs import frozen
 
 from quorumkit.durable_files import fixed_path
-from quorumkit.secret import HOW_TO_GIVE
+from quorumkit.secret import HOW_TO_GIVE, SecretContext
 
 FilePath: TypeAlias = str | PathLike[str]
 
@@ -54,10 +54,6 @@ class Contexts(Protocol):
 
     def server_context(self) -> ssl.SSLContext:
         """Return the context for connections that this program accepts."""
-
-
-class SecretContext(ssl.SSLContext):
-    """A context that trusts only the holders of a secret."""
 
 
 def uses_secret(connection: trio.SSLStream[Any] | ssl.SSLObject) -> bool:

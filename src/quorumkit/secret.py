@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import ssl
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -20,6 +21,10 @@ HOW_TO_GIVE: Final = f"--secret-file, `secret_file` or {FILE_VARIABLE}"
 """For messages that ask for the secret."""
 
 _FORMAT: Final = re.compile(r"quorum-secret-([0-9a-f]{64})-[0-9a-f]{8}")
+
+
+class SecretContext(ssl.SSLContext):
+    """A context that trusts only the holders of a secret."""
 
 
 def new_secret() -> str:

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from quorumkit.certificates import SecretContext
+from quorumkit.secret import SecretContext
 
 VALID_FROM: Final = datetime(1960, 1, 1, tzinfo=UTC)
 VALID_UNTIL: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)

@@ -27,6 +27,7 @@ def address():
 
 
 async def test_servers_and_clients_work_together_while_the_secret_is_replaced(address):
+    """Each proves its first secret, and accepts both."""
     both = f"{NEW}\n{OLD}"
     async with (
         server("ann", bind=address, bootstrap_expect=2, secret=f"{OLD}\n{NEW}"),
@@ -43,6 +44,7 @@ async def test_servers_and_clients_work_together_while_the_secret_is_replaced(ad
 
 @pytest.mark.parametrize("theirs", [OLD, None, f"{OLD}\n{NEW}"], ids=["wrong", "none", "retired"])
 async def test_a_stranger_is_refused_and_both_ends_say_why(address, caplog, theirs):
+    """It comes as a client, and as a server that wants to join."""
     async with server("ann", bind=address, bootstrap_expect=1, secret=NEW) as ann:
         with pytest.raises(catalog.NoServers, match="secret"):
             async with catalog.connect(address, secret=theirs):
@@ -55,6 +57,7 @@ async def test_a_stranger_is_refused_and_both_ends_say_why(address, caplog, thei
 
 
 def test_the_secret_replaces_the_gossip_keys_and_is_kept_nowhere(tmp_path):
+    """No file and no `repr` has it, and each gossip pool gets its own key."""
     config = catalog.AgentConfig("ann", bind="10.0.0.1:8300", data_dir=tmp_path, secret=NEW)
     assert load_keyring(config).primary != load_keyring(config, wan=True).primary
     assert [] == [*agent_warnings(config), *tmp_path.iterdir()]

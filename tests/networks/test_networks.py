@@ -157,6 +157,7 @@ def expect_refusal_without_secret(host, command):
 
 @isolated
 def test_a_class_needs_one_secret_and_one_command_for_each_machine(site):
+    """The cluster then survives its first server."""
     command = "quorum serve quorum.batteries:Counter --data-dir data"
     expect_refusal_without_secret(site.servers[0], command)
     set_up_with_one_secret(site, command, "--listen")

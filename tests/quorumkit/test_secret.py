@@ -26,6 +26,7 @@ INVALID = {
 
 @pytest.mark.parametrize("case", INVALID)
 def test_only_a_generated_secret_is_accepted_and_no_error_quotes_it(case):
+    """A password could be guessed, and a mistyped secret is nearly the real one."""
     with pytest.raises(ValueError, match="secret") as caught:
         read_secret(*INVALID[case], error=ValueError)
     assert "quorum-secret" not in str(caught.value)
@@ -33,6 +34,7 @@ def test_only_a_generated_secret_is_accepted_and_no_error_quotes_it(case):
 
 
 def test_the_variables_apply_unless_certificates_are_given(tmp_path, monkeypatch):
+    """A variable for another cluster does not disturb a program with certificates."""
     (tmp_path / "site.key").write_text(SECRET)
     monkeypatch.setenv("QUORUM_SECRET_FILE", str(tmp_path / "site.key"))
     assert SECRET == read_secret(None, None, error=ValueError)
@@ -40,10 +42,12 @@ def test_the_variables_apply_unless_certificates_are_given(tmp_path, monkeypatch
 
 
 def test_a_gossip_key_is_not_that_of_the_authority():
+    """Each purpose has its own key."""
     assert derive_keys(SECRET, "gossip") != derive_keys(SECRET, "authority")
 
 
 def test_the_certificates_are_valid_at_any_time_that_a_clock_can_show():
+    """A machine without a battery boots in 1970."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = SecretCertificates(SECRET).client_context().wrap_bio(to_client, to_server)
     server = SecretCertificates(SECRET).server_context().wrap_bio(to_server, to_client, True)

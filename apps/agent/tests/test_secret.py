@@ -15,6 +15,7 @@ pytestmark = pytest.mark.long
 
 @isolated
 def test_a_registry_needs_one_secret_and_one_command_for_each_machine(site):
+    """The agent's own commands take the secret too."""
     command = "catalog_agent agent --server --data-dir data --name {name}"
     set_up_with_one_secret(site, command, "--bind", "--bootstrap-expect=1")
     options = f"--agent={site.servers[1].ip}:7000", f"--secret-file={site.secret_file}"

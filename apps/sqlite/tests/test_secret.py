@@ -27,6 +27,7 @@ with quorum_sqlite.serve(directory="data", listen=listen, join=seed, secret=secr
 
 @isolated
 def test_sqlite_needs_one_secret_and_one_command_for_each_machine(site):
+    """A server that a program starts joins in the same way."""
     command = "quorum_sqlite serve --data-dir data"
     expect_refusal_without_secret(site.servers[0], command)
     set_up_with_one_secret(site, command, "--listen")

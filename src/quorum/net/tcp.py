@@ -142,17 +142,7 @@ class TcpLinks:
             raise ConfigError("TcpLinks needs either `listen` or a `listener`")
         if isinstance(listen, str):
             raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
-        if snapshot_rate is not None and not transfer.RATE_MIN <= snapshot_rate < inf:
-            raise ConfigError(
-                f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "
-                f"{transfer.RATE_MIN}, or None"
-            )
-        if bootstrap_wait is not None and not bootstrap_wait >= 0:
-            raise ConfigError(f"bootstrap_wait is {bootstrap_wait} s, must not be negative")
-        if frame_bytes_max(config) == FRAME_BYTES_MAX:
-            raise ConfigError(
-                f"command_bytes_max must leave room within a frame of {FRAME_BYTES_MAX} bytes"
-            )
+        _check_limits(config, snapshot_rate, bootstrap_wait)
         try:
             if listen is not None:
                 check_address(*listen)
@@ -592,3 +582,19 @@ class TcpLinks:
         if server_id not in ("", hello.identity.server_id):
             raise ProtocolError(f"a server {name} with another data directory is there: stop it")
         return stream, hello, reader
+
+
+def _check_limits(
+    config: Config, snapshot_rate: float | None, bootstrap_wait: float | None
+) -> None:
+    if snapshot_rate is not None and not transfer.RATE_MIN <= snapshot_rate < inf:
+        raise ConfigError(
+            f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "
+            f"{transfer.RATE_MIN}, or None"
+        )
+    if bootstrap_wait is not None and not bootstrap_wait >= 0:
+        raise ConfigError(f"bootstrap_wait is {bootstrap_wait} s, must not be negative")
+    if frame_bytes_max(config) == FRAME_BYTES_MAX:
+        raise ConfigError(
+            f"command_bytes_max must leave room within a frame of {FRAME_BYTES_MAX} bytes"
+        )

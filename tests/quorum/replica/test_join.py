@@ -47,6 +47,7 @@ async def test_two_servers_join_at_once_and_found_nothing_before(site, caplog):
 
 
 async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_address(site):
+    """A service manager repeats the command, whatever has happened to the machine."""
     await grow(site)
     for disk, address in [("n3", None), ("empty", None), ("moved", site.free.pop())]:
         await site.stop("n3")
@@ -56,6 +57,7 @@ async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_addre
 
 
 async def test_the_founder_becomes_a_joiner_too(site, caplog):
+    """With `join`, it founds no second cluster after losing its disk."""
     await grow(site)
     await site.stop("n1")
     await start(site, "n1")
@@ -67,6 +69,7 @@ async def test_the_founder_becomes_a_joiner_too(site, caplog):
 
 
 async def test_servers_that_have_all_moved_find_each_other_through_one_seed(site):
+    """All addresses that they have stored are dead."""
     await grow(site)
     await site.stop(*NAMES)
     site.members = {name: site.free.pop() for name in NAMES}
@@ -94,12 +97,14 @@ async def test_a_removed_server_stays_out(site, monkeypatch):
 
 
 async def test_a_server_that_listens_everywhere_joins_with_the_address_that_it_calls_from(site):
+    """Nobody could dial 0.0.0.0."""
     await start(site, "n1")
     await start(site, "n2", listen=site.members["n2"].replace("127.0.0.1", "0.0.0.0"))
     await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
 
 
 async def test_a_server_of_another_application_is_not_added(site, caplog):
+    """The names of their clusters differ."""
     await start(site, "n1")
     await site.running["n1"].do(Counter.add, 1)
     await start(site, "n2", cluster="other")
@@ -136,5 +141,6 @@ async def test_changes_of_the_members_wait_for_each_other(cluster, autojump_cloc
 
 
 def test_an_unset_variable_as_seed_founds_no_cluster():
+    """An empty `join` is not the same as none."""
     with pytest.raises(quorum.ConfigError, match="join is empty"):
         load_settings(directory="data", cluster="shop", listen="127.0.0.1:7000", join="")

@@ -86,6 +86,7 @@ async def test_a_stranger_is_refused_and_both_ends_say_why(site, caplog, mismatc
 
 @pytest.mark.parametrize("secret", [None, OLD], ids=["no certificate", "another secret"])
 async def test_a_stranger_that_trusts_any_server_gets_no_answer(site, secret):
+    """The server checks its caller, whatever the caller checks."""
     address = await start_alone(site, NEW)
     context = SecretTls(secret).client_context() if secret else ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -98,6 +99,7 @@ async def test_a_stranger_that_trusts_any_server_gets_no_answer(site, secret):
 
 
 async def test_broken_and_stalled_handshakes_end_and_the_cluster_serves(site, monkeypatch):
+    """The server closes each of these connections."""
     for module in (tcp, client_port):
         monkeypatch.setattr(module, "HANDSHAKE_TIMEOUT", 0.5)
     address = await start_alone(site, NEW)
@@ -118,6 +120,7 @@ async def test_broken_and_stalled_handshakes_end_and_the_cluster_serves(site, mo
 
 
 async def test_the_secret_is_replaced_without_an_outage(site):
+    """After three rolling restarts, the old one is refused."""
     await site.start(*NAMES, secret=OLD)
     await site.wait_whole(site.members)
     for secret in (f"{OLD}\n{NEW}", f"{NEW}\n{OLD}", NEW):
@@ -151,6 +154,7 @@ async def test_a_watch_outlasts_an_outage_but_not_its_secret_or_its_client(site)
 async def test_the_commands_take_the_secret_and_nothing_shows_it(
     site, capsys, caplog, tmp_path_factory
 ):
+    """Logs and backups get into more hands than the secret should."""
     caplog.set_level(logging.DEBUG)
     assert 0 == main(["secret"])
     secret, file = capsys.readouterr().out, tmp_path_factory.mktemp("etc") / "site.key"
@@ -168,6 +172,7 @@ async def test_the_commands_take_the_secret_and_nothing_shows_it(
 
 
 def test_either_form_of_the_secret_replaces_the_other_from_a_weaker_source(tmp_path, monkeypatch):
+    """An argument wins over a variable, and that over the file of settings."""
     (tmp_path / "shop.toml").write_text('secret_file = "site.key"')
     monkeypatch.setenv("QUORUM_SECRET", OLD)
     load = partial(load_settings, tmp_path / "shop.toml", directory="data", cluster="shop")
@@ -178,6 +183,8 @@ def test_either_form_of_the_secret_replaces_the_other_from_a_weaker_source(tmp_p
 async def test_a_new_cluster_outside_loopback_is_closed_and_an_old_one_warned(
     tmp_path, monkeypatch, caplog
 ):
+    """The error shows the commands, and an upgrade stops no cluster."""
+
     async def serve():
         async with quorum.serve(Counter(), directory=tmp_path, listen="0.0.0.0:0") as counter:
             await counter.do(Counter.add, 1)
@@ -195,6 +202,7 @@ async def test_a_new_cluster_outside_loopback_is_closed_and_an_old_one_warned(
 
 
 async def test_a_server_of_an_open_cluster_is_only_warned_after_losing_its_disk(site, caplog):
+    """Its directory is new, but its cluster is not."""
     everywhere = site.members["n3"].replace("127.0.0.1", "0.0.0.0")
     with pytest.raises(quorum.ConfigError, match="outside loopback"):
         await site.start("n3", listen=everywhere)
