@@ -30,7 +30,17 @@ _PYC_HEADER_BYTES: Final = 16
 
 def is_library(module: str) -> bool:
     """Return whether the module of this name is a part of quorumkit or of Python."""
-    return _top(module) in _LIBRARIES
+    return _top(module) in _LIBRARIES and not _is_shadowed(_top(module))
+
+
+@cache
+def _is_shadowed(library: str) -> bool:
+    """Return whether the application has a module of this name, such as a shop's `catalog.py`."""
+    spec = _find(library)
+    if spec is None or not spec.origin or not spec.origin.endswith(".py"):
+        return False
+    folder = Path(spec.origin).parents[1 if spec.submodule_search_locations else 0]
+    return folder not in (Path(ast.__file__).parent, Path(__file__).parents[2])
 
 
 def hash_files(namespace: Mapping[str, Any]) -> str | None:

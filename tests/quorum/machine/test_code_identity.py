@@ -2,6 +2,7 @@
 
 import importlib
 import py_compile
+import subprocess
 import sys
 from itertools import count
 from typing import Any
@@ -123,3 +124,17 @@ def test_code_without_a_file_counts_as_edited():
 def test_the_commands_of_the_library_have_no_identity():
     """So an upgrade of the library does not count as an edit."""
     assert 0 == identity_of_object(Counter())
+
+
+def test_a_module_with_the_name_of_a_library_belongs_to_the_application(tmp_path):
+    """Otherwise each edit of it would count as unchanged."""
+    for name in ("catalog", "mailbox"):
+        (tmp_path / f"{name}.py").touch()
+    program = (
+        "from quorum.machine.source_files import is_library\n"
+        "print(*filter(is_library, 'catalog mailbox rumor quorum.batteries json os sys'.split()))"
+    )
+
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True)
+
+    assert "rumor quorum.batteries json os sys\n" == output
