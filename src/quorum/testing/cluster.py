@@ -174,8 +174,9 @@ async def _check_replicas(cluster: Cluster[Any]) -> None:
         while len(servers) > 1:
             found = [server.statistics() for server in servers]
             for each in found:
-                if each.last_difference is not None:
-                    raise MachineFailed(f"{each.id} reports that {each.last_difference}: {CAUSES}")
+                if (difference := each.last_difference) is not None:
+                    start = f"They were equal before entry {difference.first}"
+                    raise MachineFailed(f"{each.id} reports that {difference}. {start}: {CAUSES}")
             if all(each.compared >= goal for each in found):
                 return
             await trio.sleep(LOOK_SECONDS)

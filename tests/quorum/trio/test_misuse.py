@@ -263,5 +263,5 @@ async def test_a_test_cluster_names_the_entry_at_which_replicas_differ(autojump_
             for method in (Dice.rest, Dice.rest, Dice.throw, Dice.rest):
                 await cluster.replicas["n1"].do(method)
 
-    with pytest.raises(MachineFailed, match=r"entries 6 to 6: .*Look for a clock"):
+    with pytest.raises(MachineFailed, match=r"equal before entry 6: .*Look for a clock"):
         await play()

@@ -32,6 +32,11 @@ async def load_overview(catalog: Catalog, request: Overview) -> dict[str, Any]:
         report = await catalog.ask(request)
     except ProtocolError:  # the servers do not know the request
         report = await poll_overview(catalog, request)
+    return await describe_overview(catalog, report)
+
+
+async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[str, Any]:
+    """Return the result of `load_overview` for a report that has arrived."""
     health: dict[str, ServerHealth] = {}
     if report.operator and report.leader is not None:
         with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(CatalogError):

@@ -22,7 +22,7 @@ from catalog_agent.cli.tables import summary
 from catalog_agent.exit_status import Failure
 from catalog_agent.features.history.requests import History, InstancesAt, Overview
 from catalog_agent.features.history.values import HistoryKind
-from catalog_agent.monitoring import load_overview, parse_time, to_json
+from catalog_agent.monitoring import describe_overview, load_overview, parse_time, to_json
 from quorumkit.errors import reason_of
 
 PAUSE_SECONDS: Final = 0.25
@@ -86,7 +86,7 @@ async def top(*, once: bool = False, via: Anywhere = ANYWHERE) -> None:
     """
     async with via.connect(filtered=True) as client:
         try:
-            overview = await load_overview(client, Overview())
+            overview = await describe_overview(client, await client.ask(Overview()))
         except catalog.ProtocolError:  # an application's own registry does not know the request
             overview = await _load_own_registry(client)
         if via.json or once or not sys.stdout.isatty():
