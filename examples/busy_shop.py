@@ -19,6 +19,9 @@ from fastapi import FastAPI, Response
 from quorum import ClusterRecovered, ProposalError, aio, command
 from quorum.batteries import Run, Schedules, every
 
+FEE = 50
+"""Cents that the shop charges for each order."""
+
 
 @dataclass(frozen=True)
 class Order:
@@ -37,6 +40,7 @@ class Shop:
     """The replicated object."""
 
     orders: dict[str, Order] = field(default_factory=dict)
+    fees: int = 0
     invoiced: int = 0
     schedules: Schedules = field(default_factory=Schedules)
 
@@ -47,6 +51,7 @@ class Shop:
             if order.key in self.orders:
                 raise OrderExists(order.key)
         self.orders.update((order.key, order) for order in orders)
+        self.fees += FEE * len(orders)
 
     @command
     def note_invoices(self, count: int) -> None:

@@ -15,7 +15,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from uuid import uuid4
 
 import httpx
@@ -26,6 +26,9 @@ from catalog import Command, Feature, Query, Service, Store, Table
 from catalog.balancer import Balancers, Registered
 from catalog.balancer.httpx import AsyncTransport
 
+FEE = 50
+"""Cents that the warehouse charges for each order."""
+
 
 @dataclass(frozen=True)
 class Order:
@@ -33,6 +36,7 @@ class Order:
 
     key: str
     note: str
+    fee: int = 0
 
 
 @dataclass(frozen=True)
@@ -54,7 +58,7 @@ class AddOrders(Command[None]):
 
     def apply(self, db: Store) -> None:
         for order in self.orders:
-            db[ORDERS].put(order)
+            db[ORDERS].put(replace(order, fee=FEE))
 
 
 @WORKERS.on_keep

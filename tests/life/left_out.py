@@ -3,14 +3,8 @@
 Each life that passes prints those of its kind. A repair adds its situation, and deletes it here.
 """
 
-_EDITED_RESULT = (
-    "An edit that changes what a command does, and a crash during a rollout. It may contradict "
-    "answers, so only `tests.simulation.api.rollouts` has it."
-)
-
 LEFT_OUT = {
     "class": [
-        _EDITED_RESULT,
         (
             "A listing of all orders in one read, and a watcher for each customer. The first "
             "causes elections and the second slows all writes, so the orders are read in pages, "
@@ -22,5 +16,5 @@ LEFT_OUT = {
         ),
     ],
     "sqlite": [],
-    "registry": [_EDITED_RESULT],
+    "registry": [],
 }

@@ -7,6 +7,7 @@ It gives no further help. To add one, write a function, and list it at the end o
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import time
@@ -21,6 +22,7 @@ from typing import TypeAlias
 from tests.life.load import ONE_ORDER
 from tests.life.machines import Machine
 from tests.life.site import Site
+from tests.life.waiting import NotYet
 
 Step: TypeAlias = Callable[[Site, Random], None]
 
@@ -137,9 +139,7 @@ def kill_everything(site: Site, random: Random) -> None:
 
 def roll_out(site: Site, random: Random) -> None:
     """An edited program is rolled out: first to the servers, one by one, then to the workers."""
-    former_code = site.code
-    site.release += 1
-    shutil.copytree(former_code, site.code)
+    _begin_release(site)
     use_release = site.kind.edit(site.code, site.release)
     machines = random.sample(site.machines, len(site.machines))
     for machine in machines:
@@ -152,6 +152,23 @@ def roll_out(site: Site, random: Random) -> None:
     for machine in machines:
         machine.web.stop()
         site.start(machine)
+
+
+def fix_bug(site: Site, random: Random) -> None:
+    """An edit of what a command does is rolled out after a crash. Nobody waits for readiness."""
+    _begin_release(site)
+    site.kind.change_effect(site.code)
+    machines = crashed, _, last = random.sample(site.machines, len(site.machines))
+    for machine in machines:
+        site.say(f"{machine} gets release {site.release}.")
+        if machine is crashed:
+            machine.server.kill()
+        else:
+            machine.server.stop()
+        machine.code = site.code
+        site.start(machine)
+        site.wait_until(f"{machine} is compared", partial(_expect_verdict, site, machine))
+        site.wait_for_orders(last)
 
 
 def restore(site: Site, random: Random) -> None:
@@ -195,6 +212,23 @@ def strain(site: Site, random: Random) -> None:
 
     with ThreadPoolExecutor(len(site.machines)) as pool:
         list(pool.map(strain_from, site.machines))
+
+
+def _expect_verdict(site: Site, machine: Machine) -> None:
+    """Raise `NotYet` until a server has run its new code, and is ready or known to differ."""
+    try:
+        status = site.run(machine, f"quorum status {machine.address}")
+    except NotYet as failure:
+        status = str(failure)
+    if not (row := re.search(rf"^{machine} .*(  ready$|differs)", status, re.MULTILINE)):
+        raise NotYet(status)
+    site.say(row[0])
+
+
+def _begin_release(site: Site) -> None:
+    former_code = site.code
+    site.release += 1
+    shutil.copytree(former_code, site.code)
 
 
 def _choose_victim(site: Site, random: Random) -> Machine:
@@ -267,6 +301,7 @@ LATER_STEPS = _by_name(
     move_site,
     kill_everything,
     roll_out,
+    fix_bug,
     restore,
     recover,
     strain,

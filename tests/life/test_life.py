@@ -22,7 +22,7 @@ needs_linux = pytest.mark.skipif(
 @needs_linux
 def test_a_class_heals(tmp_path):
     """The leader's machine is lost with its workers, and is replaced at a new address."""
-    Life("class", ["found", "replace_machine"]).live(tmp_path)
+    Life("class", ["found", "replace_machine", "kill_worker"]).live(tmp_path)
 
 
 @pytest.mark.long

@@ -56,6 +56,9 @@ class Kind(ABC):
     def edit(self, code: Path, release: int) -> str:
         """Add something to the program in this folder. Return a command that uses it."""
 
+    def change_effect(self, code: Path) -> None:  # noqa: B027 - SQLite's servers run no such code
+        """Let the program in this folder compute another state from the same orders."""
+
     def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing
         """Prepare a new cluster for the first workers."""
 

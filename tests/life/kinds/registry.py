@@ -71,3 +71,6 @@ class Registry(Kind):
         replace_once(program, "[AddOrders, ", f"[AddOrders, Cancel{release}, ")
         (code / "use_release.py").write_text(CALL_OF_NEW_COMMAND.format(release=release))
         return "python use_release.py"
+
+    def change_effect(self, code: Path) -> None:
+        replace_once(code / "warehouse.py", "FEE = ", "FEE = 1 + ")

@@ -75,3 +75,6 @@ class ReplicatedClass(Kind):
         replace_once(code / "busy_shop.py", place, addition + place)
         (code / "use_release.py").write_text(CALL_OF_NEW_COMMAND.format(release=release))
         return "python use_release.py"
+
+    def change_effect(self, code: Path) -> None:
+        replace_once(code / "busy_shop.py", "FEE = ", "FEE = 1 + ")
