@@ -11,6 +11,7 @@ from quorum.core.messages import Entries, Index
 from quorum.machine import session_snapshot as session_image
 from quorum.machine.session_requests import MAGIC, Request, parse, without_envelope
 from quorum.objects.batch_format import split_calls
+from quorum.objects.replicated_object import NUMBERING
 from quorum.testing.determinism import CAUSES
 
 
@@ -41,7 +42,7 @@ def is_call(command: bytes) -> bool:
     """Return False for the commands that only keep a session, or record a schema."""
     if command.startswith(MAGIC) and parse(command)[0] is not Request.COMMAND:
         return False
-    return _called(command) != ""
+    return _called(command) not in ("", NUMBERING)
 
 
 def _name(command: bytes) -> str:
