@@ -44,6 +44,11 @@ class Release(NamedTuple):
     """True if there is a second field of rows, or a second table."""
     uses_archive: bool = False
 
+    @property
+    def identity(self) -> int:
+        """The `__release__`, which stands for an edited file: here all releases share one file."""
+        return hash(self)
+
 
 class InClass:
     """One server that keeps the rows in a replicated class."""
@@ -60,7 +65,7 @@ class InClass:
             self.rows.clear()
 
         self._add = quorum.command(name=release.logged_as or release.add)(add)
-        body: dict[str, Any] = {release.add: self._add}
+        body: dict[str, Any] = {release.add: self._add, "__release__": release.identity}
         if release.has_clear:
             body["clear"] = quorum.command(clear)
         names = ["rows", "archive"] if release.has_archive else ["rows"]
@@ -98,6 +103,7 @@ class InFeature:
 
         @attrs.frozen
         class Add(catalog.Command[None]):
+            __release__ = release.identity
             KIND = release.logged_as or release.add
             one: row
 

@@ -194,12 +194,18 @@ async def test_after_a_clean_stop(nursery, autojump_clock, kind, edit):
     await restart_with_edit(servers, edit, servers.stop, edit.then)
 
 
+DROPPED_FIELDS = ["drop a used field", "drop a required field"]
+DROPS = {InClass: DROPPED_FIELDS, InFeature: [*DROPPED_FIELDS, "remove an empty part or feature"]}
+"""The edits whose state cannot be compared with the former one, so nothing proves their replay."""
+
+
 @both
-@edits
-async def test_after_a_kill(nursery, autojump_clock, kind, edit):
+@pytest.mark.parametrize("name", EDITS)
+async def test_after_a_kill(nursery, autojump_clock, kind, name):
     """The new release reads the log of the old one."""
-    servers = Servers(nursery, kind, "a")
-    await restart_with_edit(servers, edit, servers.kill, edit.from_log or edit.then)
+    servers, edit = Servers(nursery, kind, "a"), EDITS[name]
+    refusal = "old code must run once" if name in DROPS[kind] else edit.from_log
+    await restart_with_edit(servers, edit, servers.kill, refusal or edit.then)
 
 
 @both
