@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from quorum import Moment
 from quorum.calls import retry
 from quorum.core.extensions import versions
 from quorum.machine import state_machine
-from quorum.objects.active_schema import ActiveSchema
+from quorum.objects.active_schema import ActiveSchema, release_of
 from quorum.objects.replicated_object import Replicated
 from quorum.objects.translation import Translator
 from quorum.replica import replica
@@ -76,7 +77,9 @@ def outdated_rehearsal_accepted(patch):
 @broken(Named(f"{TESTS}::test_a_corrected_migration_waits_for_the_servers_with_the_old_one"))
 def migrations_not_compared(patch):
     """Takes two releases for one if they differ only in a migration."""
-    patch.setattr("quorum.objects.replicated_object.source_of", lambda _method: 0)
+    patch.setattr(
+        "quorum.objects.replicated_object.release_of", lambda schemas, _: release_of(schemas, [])
+    )
 
 
 CHANGES = "tests/compatibility/test_changes.py"
@@ -133,5 +136,5 @@ def renumbered_enum_overlooked(patch):
 
 @broken(Named(f"{COMMANDS}::test_calls_that_reach_a_moment_share_no_index"))
 def inner_commands_share_an_index(patch):
-    """Puts two calls into one entry, although both take a lock, whose token is the index."""
-    patch.setattr("quorum.objects.replicated_object.may_call_with_moment", lambda *_: False)
+    """Gives the calls of an entry one number, although each takes a lock, whose token it is."""
+    patch.setattr(Replicated, "_next_moment", lambda _, index, stamp: Moment(index, stamp / 1000))

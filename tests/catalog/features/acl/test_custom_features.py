@@ -308,12 +308,17 @@ async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
     async with open_cluster(
         ACL, feature, clients=0, configure=settings, application=intrude
     ) as cluster:
-        await cluster.nodes["s1"].with_token(ROOT).do(Add(Note("a", "red")))
+        leader = (await cluster.leader()).name
+        followers = sorted(cluster.nodes.keys() - {leader})
+        await cluster.nodes[leader].with_token(ROOT).do(Add(Note("a", "red")))
         started.set()
-        for name in ("s1", "s2", "s3"):
+        for name in (leader, *followers):
             await cluster.crash(name)
-        for name in ("s1", "s2", "s3"):
+        # Only the leader knows that the entry is committed, and would apply it at its start.
+        for name in followers:
             cluster.start_soon(name)
+        await cluster.leader()
+        await cluster.start(leader)
         await cluster.settle()
         await trio.sleep(1)
 
