@@ -7,6 +7,7 @@ from quorum import settings
 from quorumkit.dialler import policy
 from quorumkit.waiting_room import WaitingRoom
 from rumor.core import updates
+from tests.sabotage.replicas import COMPARISON
 from tests.sabotage.rows import Named, broken
 
 DIALLER = "tests/quorumkit/test_dialler.py::test_"
@@ -37,10 +38,10 @@ def server_listens_everywhere(patch):
 
 @broken(
     Named(f"{BEHIND}a_blocking_query_goes_on_at_another_server"),
-    Named("tests/quorum/replica/test_replica.py::test_a_watch_says_when_its_server_is_behind"),
+    Named(f"{COMPARISON}test_a_waiting_watch_fails_when_its_server_is_outvoted"),
 )
 def waits_stay_behind(patch):
-    """A server that falls behind keeps the requests that wait at it."""
+    """A server that falls behind or differs keeps the requests that wait at it."""
     patch.setattr(WaitingRoom, "send_away", lambda *_: None)
 
 

@@ -228,6 +228,19 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
 
 
 @pytest.mark.usefixtures("unrepaired")
+async def test_a_waiting_watch_fails_when_its_server_is_outvoted(autojump_clock):
+    """The cluster is idle, so no entry wakes the watch."""
+    async with running() as (cluster, leader, (victim, _)):
+        await write(cluster, leader, 1)
+        await trio.sleep(5)
+        watch = cluster.replicas[victim].watch(lambda ledger: ledger.total)
+        await anext(watch)
+        cluster.machines[victim].total += 1000
+        with trio.fail_after(120), pytest.raises(StateDiffers):
+            await anext(watch)
+
+
+@pytest.mark.usefixtures("unrepaired")
 async def test_a_change_without_a_command_is_found_in_an_idle_cluster(autojump_clock):
     """The comparison writes nothing to the log."""
     async with running() as (cluster, leader, (victim, _)):
