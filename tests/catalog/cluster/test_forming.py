@@ -254,14 +254,16 @@ async def test_busy_and_idle_servers_are_healthy(autojump_clock, raft):
 
 
 @pytest.mark.long
-async def test_servers_that_all_differ_are_not_healthy(agents, eventually):
-    """No state has a majority, so none of them is outvoted."""
+async def test_servers_that_all_differ_take_the_state_of_the_leader(agents, eventually):
+    """No state has a majority. Both followers save their own first."""
     agents.features = [FEATURE]
-    first = (await agents.start_three())["s1"]
-    await first.do(Issue())
+    servers = await agents.start_three()
+    await servers["s1"].do(Issue())
 
-    async def all_differ() -> bool:
-        report = await first.ask(Health())
-        return not report.healthy and all("differ" in one.problem for one in report.servers)
+    async def are_repaired() -> bool:
+        found = [one.server.statistics() for one in servers.values()]
+        repaired = [one for one in found if one.last_difference and not one.difference]
+        return len(repaired) == 2 and (await servers["s1"].ask(Health())).healthy
 
-    await eventually(all_differ)
+    await eventually(are_repaired)
+    assert 2 == len(list(agents.directory.glob("*/raft/before-repair-*.backup")))
