@@ -12,6 +12,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from quorumkit.durable_files import write_durably
+
 POINTER_SUFFIX: Final = "-quorum"
 
 DECLARED_VARIABLE: Final = "SQLITE_REPLICATED_NAMES"
@@ -87,12 +89,4 @@ def _has_data(path: Path) -> bool:
 
 def _replace(path: Path, content: bytes) -> None:
     """Write a file atomically, because plain SQLite would take an empty one for a database."""
-    unfinished = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
-    try:
-        with unfinished.open("wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        unfinished.replace(path)
-    finally:
-        unfinished.unlink(missing_ok=True)
+    write_durably(path, content, mode=0o666, shared=True)  # the umask decides, as with `open`

@@ -106,5 +106,7 @@ def _is_call(payload: bytes) -> bool:
     """
     if payload.startswith(MAGIC):
         return True
-    name = cbor2.load(BytesIO(payload[1:]))
+    stream = BytesIO(payload)
+    stream.seek(1)  # past the head of the list
+    name = cbor2.load(stream)
     return payload[len(cbor2.dumps([name]))] in _CBOR_MAP
