@@ -30,6 +30,7 @@ from tests.simulation.raft.world.clients import Call, Client, Outcome, Session
 from tests.simulation.raft.world.faults import Faults, Pace, draw_config
 from tests.simulation.raft.world.invariants import Violation
 from tests.simulation.raft.world.linearizability import unexplained
+from tests.simulation.raft.world.logs import View
 from tests.simulation.raft.world.machines import ListsWorkload, Workload
 from tests.simulation.raft.world.nemesis import Nemesis
 from tests.simulation.raft.world.node import Node
@@ -265,9 +266,11 @@ class Trial:
 
     def _members(self) -> Members:
         """Return the configuration of the most advanced healthy server."""
+        return max(self._healthy_views(), key=lambda view: view.commit).members[1]
+
+    def _healthy_views(self) -> list[View]:
         views = self.world.observer.views.items()
-        whole = [view for name, view in views if not self.world.nodes[name].frozen]
-        return max(whole, key=lambda view: view.commit).members[1]
+        return [view for name, view in views if not self.world.nodes[name].frozen]
 
     def _wanted(self, whole: list[Node]) -> list[Node]:
         """Return the servers that must converge. Removed servers receive no more entries."""
@@ -293,9 +296,8 @@ class Trial:
 
     def _leading_term(self) -> Term:
         """Return the newest term that a healthy server leads; 0 if none leads."""
-        views = self.world.observer.views.items()
-        whole = [view for name, view in views if not self.world.nodes[name].frozen]
-        return max((view.term for view in whole if view.role is Role.LEADER), default=0)
+        terms = [view.term for view in self._healthy_views() if view.role is Role.LEADER]
+        return max(terms, default=0)
 
     def _all_disks_count(self) -> bool:
         members, nodes = self._members(), self.world.nodes
