@@ -361,6 +361,10 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
 
     assert await run("a", "transfer", "b") == 0
     assert await run("c", "replace", "c", "d", servers.at["d"]) == 0
+    async with quorum.connect(servers.at["a"]) as client:
+        with trio.fail_after(30):  # the command only starts it: c leaves when d has caught up
+            while "c" in (await client.status()).members.everyone:  # noqa: ASYNC110 - no event
+                await trio.sleep(0.05)
     assert await run("a", "remove", "x") == 1
     assert "must be one of them" in capsys.readouterr().err
     assert await run("d", "list") == 0
