@@ -1,4 +1,4 @@
-"""What `catalog.aio` and `catalog.blocking` share. None of it needs a call into the trio thread."""
+"""Base classes of `catalog.aio` and `catalog.blocking`, which need no call into the trio thread."""
 
 from __future__ import annotations
 

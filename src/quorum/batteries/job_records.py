@@ -1,4 +1,4 @@
-"""What `Schedules` stores for each job, and what a job is told of its run."""
+"""The stored record of a scheduled job, its status, and the argument of each run."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class RunStatus:
 
 @frozen
 class JobStatus:
-    """What `Schedules.jobs` tells of one job. All times are in UTC."""
+    """The status of one job, as `Schedules.jobs` returns it. All times are in UTC."""
 
     schedule: str
     next_due: datetime | None
@@ -65,7 +65,7 @@ class JobStatus:
 
 @define
 class JobRecord:
-    """What is stored for one job."""
+    """The replicated state of one job."""
 
     status: JobStatus
     settled: list[tuple[datetime, datetime]] = field(factory=list)

@@ -1,4 +1,4 @@
-"""What all jobs of one replica or client share: a name, the agreed time, and a single watch.
+"""All jobs of one replica or client share a name, the agreed time, and a single watch.
 
 So the cost of waiting does not grow with the number of jobs.
 """

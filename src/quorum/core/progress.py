@@ -87,7 +87,7 @@ class Progress:
     counts: bool = True
     """True if the peer's answers count for majorities (see `quorum.core.extensions.identity`)."""
     expected: Index = 0
-    """What the peer should have at the next review (see `extensions.redundancy`)."""
+    """The index that `match` should reach by the next review (see `extensions.redundancy`)."""
     why_behind: str = ""
     """Why it was behind at the last review; empty if it was not."""
 

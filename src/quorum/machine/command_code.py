@@ -1,4 +1,4 @@
-"""What a server needs to know about the application's code in its state machine."""
+"""Describes the application's code in a state machine, for checking a replay after an edit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorum.machine.state_machine import OnDisk, StateMachine
 
 @frozen
 class CommandCode:
-    """What a replicated class or a `catalog` store knows about the application's code in it."""
+    """The identity of the application's code, and the test of which log entries run it."""
 
     identity: int
     """See `quorum.machine.code_identity`."""

@@ -40,7 +40,7 @@ def candidates(announced: Announcement, stored: Address | None, seen_at: str) ->
 
 @define
 class OwnAddress:
-    """What a server knows about its own address."""
+    """A server's configured addresses, and those at which probes have reached it."""
 
     given: Address | None
     """Its own entry in the setting `members`."""

@@ -44,7 +44,7 @@ class Announcer:
 
     @property
     def announcement(self) -> Announcement:
-        """What this server says about its address in each handshake."""
+        """The addresses that this server sends in each handshake."""
         return Announcement(self.own.given, self.own.listen, self._members_index)
 
     def follow(self, members: Members, index: Index) -> None:

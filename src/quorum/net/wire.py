@@ -98,7 +98,7 @@ class Purpose(IntEnum):
 
 @frozen
 class Announcement:
-    """What a server says about its own address; see `quorum.net.addresses`."""
+    """A server's own addresses in its handshake; see `quorum.net.addresses`."""
 
     given: Address | None = None
     """Its own entry in the setting `members`."""
