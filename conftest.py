@@ -127,7 +127,8 @@ def pytest_xdist_auto_num_workers() -> int:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start with the runbooks and benchmarks: they wait a lot, which other tests can fill."""
-    items.sort(key=lambda item: item.path.parent != ROOT / "tests")
+    first = {ROOT / "tests" / folder for folder in ("docs", "examples", "project")}
+    items.sort(key=lambda item: item.path.parent not in first)
 
 
 def pytest_collection_finish() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import signal
 import sys
+from pathlib import Path
 
 from quorum.bench.cluster import Failed
 from quorumkit.errors import first_error
@@ -38,6 +39,12 @@ EXPERIMENTS = {
     "custom_registry": "the CPU time of a server for routers that watch, and for kept rows",
 }
 """These measure one part, to decide a question of design. They are in `experiments/`."""
+MODULES = {
+    "sqlite": "sqlite.database",
+    "gossip": "gossip.membership",
+    "registry": "registry.overview",
+}
+"""The benchmarks that are named after their folder. All others are named after their file."""
 
 
 def main() -> int:
@@ -52,12 +59,11 @@ def main() -> int:
         print(f"error: there is no benchmark {name!r}\n\n{usage()}", file=sys.stderr)
         return 2
     sys.argv[0] = f"python -m benchmarks {name}"
-    package = "benchmarks.experiments" if name in EXPERIMENTS else "benchmarks"
     status = 0
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # tidy up too
     try:
-        importlib.import_module(f"{package}.{name}").main(arguments)
+        importlib.import_module(module_of(name)).main(arguments)
     except* KeyboardInterrupt:
         print("\ninterrupted", file=sys.stderr)
         status = 128 + signal.SIGINT
@@ -65,6 +71,15 @@ def main() -> int:
         print(f"error: {first_error(errors)}", file=sys.stderr)
         status = 1
     return status
+
+
+def module_of(name: str) -> str:
+    """Return the full name of the module that has this benchmark."""
+    if name in MODULES:
+        return f"benchmarks.{MODULES[name]}"
+    folder = Path(__file__).parent
+    (file,) = folder.rglob(f"{name}.py")
+    return ".".join(file.relative_to(folder.parent).with_suffix("").parts)
 
 
 def usage() -> str:

@@ -1,4 +1,4 @@
-"""Draw the results that benchmarks/results.md records, for the README and docs/performance.md.
+"""Draw the results that benchmarks/results.md records, for the README and the page on performance.
 
 This measures nothing. Run it after `python -m benchmarks report`. The same results always give the
 same file, so a test can tell whether the picture is current.

@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. docs/operations.md explains how to respond.
+# Alerting rules for Prometheus. docs/raft/operations.md explains how to respond.
 groups:
   - name: quorum
     rules:

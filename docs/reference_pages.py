@@ -1,4 +1,4 @@
-"""Writes a page into `docs/reference/` for each module that `reference.md` lists.
+"""Writes a page into `docs/reference/` for each module that `reference/api.md` lists.
 
 `conf.py` does that before each build. A page has the names in its module's `__all__`.
 """
@@ -17,7 +17,9 @@ from pathlib import Path
 from types import ModuleType
 
 DOCS = Path(__file__).resolve().parent
-MODULES: list[str] = re.findall(r"(?m)^   ([\w.]+)$", (DOCS / "reference.md").read_text("utf-8"))
+MODULES: list[str] = re.findall(
+    r"(?m)^   ([\w.]+)$", (DOCS / "reference" / "api.md").read_text("utf-8")
+)
 
 
 def public_names(module: str) -> dict[str, object]:

@@ -1,6 +1,6 @@
 """Three gossip cores on asyncio's own UDP and TCP sockets, without trio.
 
-Nothing is encrypted, and the seed is not resolved again. See docs/guides/drivers.md for what a
+Nothing is encrypted, and the seed is not resolved again. See docs/reference/drivers.md for what a
 complete driver does.
 
 Prints:

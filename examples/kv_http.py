@@ -8,7 +8,7 @@
 
 It needs `pip install hypercorn starlette prometheus-client cryptography`, and `httpx` for the
 client. The secret in kv.toml closes only the port of Raft, so keep that of HTTP private.
-The runbooks of docs/operations.md and docs/restores.md operate it.
+The runbooks of docs/raft/operations.md and docs/raft/restores.md operate it.
 
 Prints:
     PUT /keys/color green: 200 ok

@@ -1,7 +1,7 @@
 """Three Raft cores, driven from a plain loop with a virtual clock, and without trio.
 
 The "disk" keeps nothing, so these servers cannot restart, and they take no snapshots. See
-docs/guides/drivers.md for what a complete driver does.
+docs/reference/drivers.md for what a complete driver does.
 
 Prints:
     40 added, the total is 40

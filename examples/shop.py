@@ -1,4 +1,4 @@
-"""A FastAPI service on a replicated object. See docs/guides/web.md.
+"""A FastAPI service on a replicated object. See docs/raft/web.md.
 
 Usage: quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
  then: SHOP_SERVERS=127.0.0.1:7000 uvicorn shop:app --workers 2

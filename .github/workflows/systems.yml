@@ -1,4 +1,4 @@
-# The tests on the three systems that developers use; docs/systems.md says what differs.
+# The tests on the three systems that developers use; docs/reference/systems.md says what differs.
 name: Systems
 
 on:
@@ -32,7 +32,7 @@ jobs:
       - name: Install
         run: python -m pip install --requirement tests/requirements.txt --editable . --editable apps/agent --editable apps/patroni ${{ runner.os != 'Windows' && '--editable apps/sqlite' || '' }}
       - name: Whole programs, disks and sockets
-        run: python -m pytest @tests/portable.txt
+        run: python -m pytest @tests/systems/portable.txt
       - name: The README's test command
         if: ${{ !cancelled() && runner.os != 'Windows' }}
         run: python -m pytest --numprocesses auto

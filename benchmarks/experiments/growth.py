@@ -19,7 +19,7 @@ from typing import Any
 
 import trio
 
-from benchmarks.cluster import OURS
+from benchmarks.raft.cluster import OURS
 from benchmarks.show import machine, parser_for, table
 from quorum import Entries, JournalStorage
 from quorum.bench.cluster import open_cluster

@@ -17,8 +17,9 @@ from typing import Any
 import trio
 from playwright.sync_api import Browser, Page
 
-from benchmarks.browser import CHROMIUM, NO_CHROMIUM, PageAgent, open_browser, open_servers
-from benchmarks.registry import COLUMNS, row, size
+from benchmarks.agent.browser import CHROMIUM, NO_CHROMIUM, PageAgent, open_browser, open_servers
+from benchmarks.registry import size
+from benchmarks.registry.overview import COLUMNS, row
 from benchmarks.show import finish, parser_for
 from catalog.store.transactions import batches
 

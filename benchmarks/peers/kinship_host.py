@@ -1,4 +1,4 @@
-"""Some nodes of kinship in one process, controlled by JSON lines: see benchmarks/gossip.py.
+"""Some nodes of kinship in one process, controlled by JSON lines: see gossip/membership.py.
 
 `pip install kinship` into any environment whose Python is given as `--kinship-python`.
 """

@@ -1,4 +1,4 @@
-"""Some agents of `rumor` in one process, controlled by JSON lines: see benchmarks/gossip.py."""
+"""Some agents of `rumor` in one process, controlled by JSON lines: see gossip/membership.py."""
 
 from __future__ import annotations
 

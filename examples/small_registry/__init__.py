@@ -1,6 +1,6 @@
 """A registry like Consul, made only of the public names of `quorum` and `rumor`.
 
-docs/small-registry.md builds it step by step.
+docs/tutorials/small-registry.md builds it step by step.
 """
 
 from .agent import Agent, Subscription, open_agent

@@ -13,7 +13,7 @@
 
 The standard registry is a list of features on a kernel that knows no services. `open_node(config,
 *features)` runs that kernel with tables, commands and queries of your own; see
-docs/your-own-registry.md.
+docs/tutorials/your-own-registry.md.
 """
 
 from quorumkit.lazy import lazy_names

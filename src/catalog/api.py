@@ -89,7 +89,10 @@ class Catalog(Registry):
         return ScopedCatalog(self, datacenter=datacenter)
 
     def with_token(self, secret: str) -> Catalog:
-        """Return the same catalog for the holder of an access token, see docs/access-control.md."""
+        """Return the same catalog for the holder of an access token.
+
+        See docs/registries/access-control.md.
+        """
         return ScopedCatalog(self, acl_token=secret)
 
     # Services.

@@ -4,7 +4,7 @@
     async with quorum.serve(Hall(), name="ann", directory="data", members=members) as hall:
         await hall.do(Hall.sell, 7, "eva")  # a method that is marked with `@quorum.command`
 
-docs/embedding.md is the tutorial.
+docs/tutorials/embedding.md is the tutorial.
 
 These names are for trio. `quorum.aio` and `quorum.blocking` have the same ones for asyncio and for
 threads. `open_replica` takes a storage and links of your choice, and `open_server` also a state

@@ -6,7 +6,7 @@
 One thread of this process runs trio for all its servers. Their state machines live there, so read
 your own in `await server.look(...)`. A call is cancelled together with its asyncio task. When a
 server fails, the block of its context manager is cancelled and raises the error, as in trio. See
-`docs/guides/event-loops.md`.
+`docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations

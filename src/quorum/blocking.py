@@ -7,7 +7,7 @@
 Any thread may call. One thread of this process runs trio for all its servers. Their state machines
 live there, so read your own in `server.look(...)`. Threads cannot be cancelled: when a server
 fails, its methods raise the error, and so does the end of its `with` block. See
-`docs/guides/event-loops.md`.
+`docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations

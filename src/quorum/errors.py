@@ -121,7 +121,7 @@ CHOOSE_A_STATE = (
 class StateDiffers(Unavailable):
     """This server's state differs from the right one, so it answers nothing until its repair.
 
-    Ask another server, and see "Replicas differ" in `docs/operations.md`.
+    Ask another server, and see "Replicas differ" in `docs/raft/operations.md`.
     """
 
 

@@ -4,7 +4,7 @@ Any web framework can serve the two usual endpoints::
 
     live    200, always. A blocked event loop answers nothing. A server that cannot go on ends its
             `open_server` block with an error: let that end the process, too. Most web servers go on
-            when their `lifespan` fails: `docs/guides/event-loops.md` shows what to do.
+            when their `lifespan` fails: `docs/raft/event-loops.md` shows what to do.
     ready   readiness = check(server.statistics())
             200 if readiness.ready else 503, with attrs.asdict(readiness) as the body
 

@@ -4,7 +4,7 @@
         async for event in events:
             print(event, len(await ada.members))
 
-One thread of the process runs trio for all of its agents. See `docs/guides/event-loops.md`.
+One thread of the process runs trio for all of its agents. See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
             print(event, len(ada.members))
 
 Any thread may call; `fail_after` and `within` limit the time of a call. One thread of the process
-runs trio for all of its agents. See `docs/guides/event-loops.md`.
+runs trio for all of its agents. See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations

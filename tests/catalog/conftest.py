@@ -14,7 +14,7 @@ import trustme
 from attrs import define, field
 
 import rumor
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import Agent, AgentConfig, Feature, open_catalog
 from catalog.store.command import Applied
 from tests.catalog import stores

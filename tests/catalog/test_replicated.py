@@ -19,7 +19,7 @@ import catalog
 import quorum
 import quorum.blocking
 import rumor
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers, RemovePeer
 from catalog.cluster.requests import ChangeKeyring, JoinGossip

@@ -6,7 +6,7 @@ import pytest
 
 import catalog
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 from catalog.config.open_ports import agent_warnings

@@ -1,4 +1,4 @@
-"""The table of `docs/guides/changing-your-class.md`, for a class and for a feature.
+"""The table of `docs/raft/changing-your-class.md`, for a class and for a feature.
 
 Each edit is made after a clean stop, after a kill, and in a rollout under writes, and is rolled
 back. Either the rows stay as they were acknowledged, or the server names what it would lose.

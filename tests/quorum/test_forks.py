@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")]
 

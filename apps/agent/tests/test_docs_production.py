@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from catalog import Service
-from tests.test_runbooks import ROOT, Deployment, deployment
+from tests.docs.test_runbooks import ROOT, Deployment, deployment
 
 __all__ = ["deployment"]
 

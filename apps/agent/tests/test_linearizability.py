@@ -14,7 +14,7 @@ import pytest
 import trio
 from attrs import define, field
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable

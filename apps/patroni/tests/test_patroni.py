@@ -13,7 +13,7 @@ from patroni import global_config, validator
 from patroni.exceptions import DCSError, PatroniFatalException
 from patroni.postgresql.mpp import Null
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum_patroni import __main__ as cli
 from quorum_patroni.dcs import Quorum
 from tests.quorum.net.test_tls import Issuer

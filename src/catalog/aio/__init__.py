@@ -7,7 +7,7 @@
                 await work(held.token)
 
 One thread runs trio, for all connections of this process. A block that loses its lock is cancelled,
-and `SessionLost` raised at its end, as in trio. See `docs/guides/event-loops.md`.
+and `SessionLost` raised at its end, as in trio. See `docs/raft/event-loops.md`.
 """
 
 from quorumkit.lazy import lazy_names

@@ -10,7 +10,7 @@
     httpx, httpx2, requests, aiohttp    adapters; each imports its library
     asgi        registers an ASGI application while it runs
 
-See docs/calling.md.
+See docs/registries/calling.md.
 """
 
 from catalog.balancer.asgi import Registered

@@ -46,7 +46,7 @@ def optional_path(value: Path | str | None) -> Path | None:
 
 @frozen(kw_only=True)
 class AccessConfig:
-    """Access control settings; see docs/access-control.md."""
+    """Access control settings; see docs/registries/access-control.md."""
 
     enabled: bool = field(default=False, validator=instance_of(bool))
     """Check the token of each request; set it on all agents, servers first."""

@@ -161,7 +161,7 @@ class AgentConfig:
         default=(), kw_only=True, converter=_strings, validator=_check_join
     )
     """Some agents of the cluster, as `host:port` or as names of SRV records. They are resolved at
-    each attempt, and one that answers is enough; see docs/discovery.md."""
+    each attempt, and one that answers is enough; see docs/registries/discovery.md."""
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
     """Seconds for which the agent tries to join before it fails to start; 0: one attempt. Unlike
     in Consul, the addresses are in `join`."""

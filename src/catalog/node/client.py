@@ -76,7 +76,10 @@ class Registry(ABC):
         return Scoped(self, datacenter=datacenter)
 
     def with_token(self, secret: str) -> Registry:
-        """Return the same registry for the holder of a token, see docs/access-control.md."""
+        """Return the same registry for the holder of a token.
+
+        See docs/registries/access-control.md.
+        """
         return Scoped(self, acl_token=secret)
 
     async def do(self, command: Command[T]) -> T:

@@ -209,7 +209,8 @@ async def connect_node(
         secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
             `QUORUM_SECRET_FILE`.
         trust: the certificates for TLS, if the agents use such files instead.
-        token: the secret of an access token, if the agents use them; see docs/access-control.md.
+        token: the secret of an access token, if the agents use them; see
+            docs/registries/access-control.md.
         wait: try the first connection for `hold` seconds, too: the agent may still be starting.
             Without this, the first connection fails at once.
 

@@ -3,8 +3,8 @@
 `Raft.step` takes events, such as `Received` and `Persisted`, and returns effects, such as `Send`
 and `Persist`, which a driver performs. `quorum.pending` matches requests with their results,
 `quorum.net.wire` turns messages into bytes, and `quorum.codec` does so for the disk. None of them
-imports trio. docs/guides/drivers.md states the contract of a driver, and examples/raft_cores.py is
-a small one.
+imports trio. docs/reference/drivers.md states the contract of a driver, and examples/raft_cores.py
+is a small one.
 """
 
 from quorumkit.lazy import lazy_names

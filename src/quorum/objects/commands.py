@@ -225,7 +225,7 @@ class CommandMethod:
             if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
                     f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation "
-                    f"says, as docs/guides/types.md describes"
+                    f"says, as docs/raft/types.md describes"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
         if shared:

@@ -25,7 +25,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from urllib3 import Retry
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import Service
 from catalog.balancer import BalancerConfig, Balancers
 from catalog.balancer.aiohttp import Middleware

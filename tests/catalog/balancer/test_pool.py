@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from benchmarks.balancer_simulation import SCENARIOS, simulate
+from benchmarks.registry.balancer_simulation import SCENARIOS, simulate
 from catalog.balancer import BalancerConfig, Endpoint, Failure, Pool
 
 WEIGHTS = st.lists(st.integers(1, 5), min_size=1, max_size=6)

@@ -13,7 +13,7 @@ from attrs import evolve
 
 import catalog
 import rumor
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Unavailable
 from catalog.balancer.connection import AgentAccess
 from catalog.cluster.requests import Info

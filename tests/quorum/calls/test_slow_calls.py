@@ -10,7 +10,7 @@ import trio
 from attrs import define, field
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import Unavailable, blocking, command, migration
 from quorum.remote import service
 from quorum.remote.core import client as client_core

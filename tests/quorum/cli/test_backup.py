@@ -11,7 +11,7 @@ import trio
 from attrs import define, field
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import Members, MemoryStorage, backup
 from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.cli.app import main

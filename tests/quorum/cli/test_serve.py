@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import blocking
 from quorum.batteries import Counter
 from quorum.cli.app import COMMANDS, main

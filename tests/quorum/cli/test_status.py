@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 from attrs import evolve
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import blocking
 from quorum.batteries import Counter
 from quorum.cli import serve, status

@@ -13,7 +13,7 @@ import trio
 from attrs import define, field, frozen
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import aio, blocking, command
 from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
 from quorum.cli.app import main

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import Config, ConfigError, StorageError, aio, blocking, serve
 from quorum.batteries import Counter
 from quorum.errors import AlreadyFounded

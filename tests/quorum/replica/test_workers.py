@@ -1,10 +1,10 @@
-"""Workers with the same settings share one server. `test_docs_leader_election` uses uvicorn."""
+"""Workers with the same settings share one server. `test_leader_election.py` uses uvicorn."""
 
 from functools import partial
 
 import pytest
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import ConfigError, WrongDirectory, blocking
 from quorum.batteries import Counter
 

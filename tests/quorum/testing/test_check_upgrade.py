@@ -105,7 +105,7 @@ CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
     ],
 )
 def test_documented_changes_pass(new):
-    """They are those of the table in `docs/guides/changing-your-class.md`."""
+    """They are those of the table in `docs/raft/changing-your-class.md`."""
     check_upgrade(Old, new, CALLS)
 
 

@@ -8,7 +8,7 @@ from functools import partial
 import trio
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import Config
 from quorum.batteries import Counter
 from quorum.health import check

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import Config, Members, MemoryStorage, TcpLinks
 from quorum.batteries import Counter
 from quorum.health import check

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 import quorum
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from quorum import Config, Indeterminate, Members, MemoryNetwork, MemoryStorage, Unavailable
 from quorum.batteries import Counter
 from quorum.health import check

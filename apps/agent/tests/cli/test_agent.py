@@ -14,7 +14,7 @@ from typing import TypeAlias
 import pytest
 import trio
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import Agent, AgentConfig, Service, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
 from catalog_agent.cli import main

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.cluster.requests import Leave, Reload
 from catalog.features.services.reconcile import SERVERS

@@ -14,7 +14,7 @@ import httpx
 import pytest
 import trio
 
-from benchmarks.cluster import free_ports
+from benchmarks.raft.cluster import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -8,7 +8,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from benchmarks.browser import (
+from benchmarks.agent.browser import (
     CHROMIUM,
     NO_CHROMIUM,
     PATIENCE_SECONDS,

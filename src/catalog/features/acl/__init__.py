@@ -4,7 +4,7 @@
 
 The feature knows no other one. Requests, commands, queries and tables declare the permissions that
 they need (`Need`), and `authorizer` compares them with those of the sender's token.
-`docs/access-control.md` explains tokens and rules.
+`docs/registries/access-control.md` explains tokens and rules.
 """
 
 from typing import Final, get_args

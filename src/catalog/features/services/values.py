@@ -105,7 +105,7 @@ class Service:
     registry sets both, and ignores them when it compares services."""
     replication: str = field(default=RAFT, kw_only=True)
     """`raft`: the servers store the instance, which needs a majority of them. `gossip`: its agent
-    publishes it to all agents, which needs no server; see docs/registry.md."""
+    publishes it to all agents, which needs no server; see docs/tutorials/registry.md."""
 
     @replication.validator
     def _check_replication(self, _attribute: Attribute[Any], value: object) -> None:

@@ -1,6 +1,8 @@
 """Every request with the permissions that it needs, and the data to try them on.
 
-The permissions are taken from Consul's documentation and docs/access-control.md, not from the code.
+The permissions are taken from Consul's documentation and docs/registries/access-control.md, not
+from the code.
+
 `key:write:ka` is one permission, and `ka*` stands for all names that begin with `ka`. A space means
 "and", and `|` means "or". `OPEN` requests work even with an unknown token.
 """

@@ -1,0 +1,125 @@
+"""Compares the registry with Consul, through Consul's HTTP API and DNS.
+
+    benchmarks/peers/build consul-load
+    python -m benchmarks consul --plot consul.svg
+
+Each round starts three servers and a client agent of one system, with data directories, and then
+those of the other. One load generator drives both with 16 connections (writes: 64), and checks each
+answer. A wrong answer or a new leader fails the workload. Consul is measured if `consul` is
+installed. It needs Linux, and an idle machine. Each of our agents uses one core, and Consul's use
+all, so the ratios depend on the number of cores.
+"""
+
+from __future__ import annotations
+
+import resource
+import shutil
+import statistics
+import subprocess
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import Any
+
+from benchmarks.agent.cluster import (
+    LOAD,
+    Command,
+    Sizes,
+    consul_command,
+    open_cluster,
+    our_command,
+)
+from benchmarks.agent.workloads import WORKLOADS
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import Failed
+from quorum.bench.show import Bars, Progress, draw_charts
+
+COLUMNS = {
+    "workload": "workload",
+    "unit": "figure",
+    "ours": "ours",
+    "Consul": "Consul",
+    "ratio": "ours / Consul",
+}
+UNITS = {"per_s": "requests/s", "last_ms": "ms until the last answer"}
+FULL = Sizes(seconds=3.0, warm=1.0, watchers=1000, changes=9)
+QUICK = Sizes(seconds=0.2, warm=0.05, watchers=50, changes=1)
+
+
+def main(argv: list[str] | None = None) -> None:
+    """Measure and print."""
+    parser = parser_for(__doc__, plot=True)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", default="*", help=f"patterns for: {', '.join(WORKLOADS)}")
+    options = parser.parse_args(argv)
+    patterns = options.only.split(",")
+    if not (names := [one for one in WORKLOADS if any(fnmatch(one, each) for each in patterns)]):
+        parser.error(f"no workload matches {options.only!r}")
+    if not LOAD.exists():
+        raise SystemExit("the load generator is missing: run benchmarks/peers/build consul-load")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    systems: dict[str, Command] = {"ours": our_command}
+    if shutil.which("consul"):
+        systems["Consul"] = consul_command
+    rounds, sizes = (1, QUICK) if options.quick else (options.rounds, FULL)
+    progress, failures = Progress(rounds * len(systems) * len(names)), []
+    figures: dict[tuple[str, str], list[float]] = defaultdict(list)
+    for number in range(rounds):
+        for system in sorted(systems, reverse=number % 2 == 0):
+            for name, outcome in run(system, systems[system], names, sizes, progress):
+                if isinstance(outcome, Failed):
+                    failures.append(f"FAILED: {name}, {system}, round {number + 1}: {outcome}")
+                else:
+                    figures[name, system].append(outcome)
+    progress.close()
+    finish("consul", summary(names, figures), COLUMNS, options, note=consul_version(), plot=plot)
+    if failures:
+        raise SystemExit("\n".join(failures))
+
+
+def run(
+    system: str, command: Command, names: Sequence[str], sizes: Sizes, progress: Progress
+) -> Iterator[tuple[str, float | Failed]]:
+    """Measure one round of one system. Workloads with access control get a cluster of their own."""
+    for acl in sorted({WORKLOADS[name].acl for name in names}):
+        with open_cluster(command, sizes, acl=acl) as cluster:
+            for name in (name for name in names if WORKLOADS[name].acl == acl):
+                progress.step(f"{name}, {system}")
+                workload, leader = WORKLOADS[name], cluster.leader
+                outcome: float | Failed
+                try:
+                    outcome = float(workload.measure(cluster)[workload.figure])
+                except Failed as error:
+                    outcome = error
+                cluster.settle()
+                yield name, outcome if cluster.leader is leader else Failed("the leader changed")
+
+
+def summary(names: Sequence[str], figures: Mapping[tuple[str, str], list[float]]) -> list[Any]:
+    """Return a row for each workload, with the ratio of the medians."""
+    rows = []
+    for name in names:
+        runs = {system: found for (each, system), found in figures.items() if each == name}
+        row: dict[str, Any] = {"workload": name, "unit": UNITS[WORKLOADS[name].figure]}
+        row |= {system: spread(found) for system, found in runs.items()}
+        if len(runs) == 2:
+            row["ratio"] = statistics.median(runs["ours"]) / statistics.median(runs["Consul"])
+        rows.append(row)
+    return rows
+
+
+def consul_version() -> str:
+    if not shutil.which("consul"):
+        return "Install consul to compare."
+    return subprocess.check_output(["consul", "version"], text=True).splitlines()[0]
+
+
+def plot(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
+    """Draw how many times as fast as Consul each workload is."""
+    groups = {}
+    for row in (row for row in rows if "ratio" in row):
+        speed = row["ratio"] if row["unit"] == UNITS["per_s"] else 1 / row["ratio"]
+        groups[row["workload"].replace("-", "\n")] = {"ours": speed}
+    title = f"Speed beside {consul_version()}"
+    draw_charts(path, Bars(groups, title, "times as fast; below 1 is slower"))

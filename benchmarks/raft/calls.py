@@ -1,0 +1,264 @@
+"""`do` and `read` from asyncio, beside etcd and PySyncObj; then raw proposals.
+
+    python -m benchmarks [--only do,read,propose] [--secret] [--plot calls.svg]
+
+Three durable servers on loopback keep a dict with 1,000 keys and values of 128 bytes. Each caller
+has one call in flight. The callers are in the leader's process, in a follower's, or in a process of
+their own that connects to the leader. In the rows of `client processes` each caller has a process,
+like the workers of a web server, and two are given each server. `propose` is the layer below `do`:
+bytes from trio to an empty state machine.
+Only one cluster runs at a time, because an idle peer may use much CPU time.
+
+A peer is measured if it is installed: `pip install pysyncobj aetcd`, `etcd` on the PATH, and
+`benchmarks/peers/build hashicorp`. To measure a class of your own, use `quorum bench`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import sys
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
+from functools import partial
+from importlib.util import find_spec
+from itertools import groupby
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import trio
+from attrs import evolve, frozen
+
+from benchmarks.raft import store
+from benchmarks.raft.cluster import OURS, go_peer, python_peer
+from benchmarks.show import finish, parser_for, spread
+from quorum.bench.cluster import START_SECONDS, Program, open_cluster
+from quorum.bench.show import (
+    Bars,
+    Columns,
+    Progress,
+    callers_text,
+    draw_charts,
+    duration_text,
+    numbers,
+)
+from quorumkit.secret import FILE_VARIABLE, new_secret
+
+WARM_UP = 0.25
+"""The time before each measurement, as a part of it."""
+PAUSE_SECONDS = 0.1
+"""The usual time until the last calls of a measurement are answered."""
+CLIENT_PROCESSES = 6
+"""The number of processes in the rows of `client processes`."""
+COLUMNS = Columns(
+    {
+        "path": "call",
+        "callers": "callers",
+        "ours": "quorum, per second",
+        "p50_ms": "median ms",
+        "p99_ms": "p99 ms",
+        "peer": "peer",
+        "peer_rate": "per second",
+        "ratio": "ratio",
+    },
+    {"path": 24, "ours": 26, "peer": 9},
+)
+NOTES = {
+    "etcd": "etcd has its default settings, and the client aetcd for asyncio.",
+    "PySyncObj": "PySyncObj acknowledges writes without a sync, and has no linearizable reads. It "
+    "is called from asyncio and keeps the same dict. Each row has the faster of two tuned "
+    "settings, with and without batches.",
+    "hashicorp": "hashicorp is hashicorp/raft with raft-wal, whose callers are goroutines.",
+}
+LABELS = {"PySyncObj": "PySyncObj, which does not sync"}
+"""A plot may be shown without the notes."""
+Runs = list[dict[str, Any]]
+
+
+@frozen
+class Side:
+    """One program in a row: where its callers are, and which order they get."""
+
+    program: Program
+    at: str
+    order: Mapping[str, Any]
+
+
+@frozen
+class Route:
+    """A way to call us, and the ways of one peer to do the same, of which the fastest counts."""
+
+    name: str
+    ours: Side
+    theirs: Sequence[Side]
+
+    def callers(self, options: argparse.Namespace) -> list[int]:
+        """Return the number of callers in each row of this route."""
+        if self.ours.at == "clients":
+            return [2 if options.quick else CLIENT_PROCESSES]
+        return list(options.callers)
+
+
+def main(argv: list[str] | None = None) -> None:
+    """Measure, and print each row as it comes."""
+    options = parse_options(argv)
+    missing = missing_peers()
+    chosen = [one for one in routes(missing) if one.name.split()[0].rstrip(",") in options.only]
+    with TemporaryDirectory() as folder:
+        if options.secret:
+            file = Path(folder, "site.key")
+            file.write_text(new_secret())
+            chosen, missing = [with_secret(route, file) for route in chosen], {}
+        report(chosen, missing, options)
+
+
+def with_secret(route: Route, file: Path) -> Route:
+    """Return a route that has the secret in this file. Its peer is the same route without."""
+    side, argv = route.ours, route.ours.program.argv
+    closed = evolve(side.program, argv=("env", f"{FILE_VARIABLE}={file}", *argv))
+    plain = evolve(side.program, name="no secret")
+    return Route(route.name, evolve(side, program=closed), [evolve(side, program=plain)])
+
+
+def report(
+    chosen: Sequence[Route], missing: Mapping[str, str], options: argparse.Namespace
+) -> None:
+    """Measure these routes, and print the table."""
+    print(f"This takes about {duration_text(estimate(chosen, options))}.", file=sys.stderr)
+    for name, advice in missing.items():
+        print(f"{name} is left out: {advice}.", file=sys.stderr)
+    rows = trio.run(measure, chosen, options)
+    note = " ".join(text for peer, text in NOTES.items() if peer in {r.get("peer") for r in rows})
+    finish("calls", rows, None, options, note=note, plot=draw)
+
+
+def parse_options(argv: list[str] | None) -> argparse.Namespace:
+    parser = parser_for(__doc__, plot=True)
+    parser.add_argument("--only", type=lambda text: text.split(","), default="do,read,propose")
+    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
+    parser.add_argument("--secret", action="store_true", help="with a secret, beside none")
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=0.5, help="measured in each run")
+    options = parser.parse_args(argv)
+    if not set(options.only) <= {"do", "read", "propose"}:
+        parser.error("--only takes do, read and propose, with commas")
+    if options.quick:
+        options.callers, options.runs, options.seconds = [4], 1, 0.1
+    return options
+
+
+def missing_peers() -> dict[str, str]:
+    """Return the peers that cannot run here, each with the way to get it."""
+    missing = {}
+    if not (find_spec("aetcd") and shutil.which("etcd")):
+        missing["etcd"] = "put `etcd` on the PATH, and run `pip install aetcd`"
+    if not find_spec("pysyncobj"):
+        missing["PySyncObj"] = "run `pip install pysyncobj`"
+    if not Path(go_peer("hashicorp").argv[0]).exists():
+        missing["hashicorp"] = "run `benchmarks/peers/build hashicorp`"
+    return missing
+
+
+def routes(missing: Container[str]) -> Iterator[Route]:
+    """Yield the routes in the order of the table."""
+    write, read = ({"cmd": cmd, "size": len(store.VALUE)} for cmd in ("load", "lread"))
+    put, get = ({"cmd": "load", "call": call} for call in (store.PUT, store.GET))
+    etcd, period = python_peer("etcd", "etcd_node.py"), "--period=0.001"
+
+    def pysyncobj(at: str, *flags: str) -> Side:
+        return Side(
+            python_peer("PySyncObj", "pysyncobj_node.py", *flags), at, {**write, "cmd": "store"}
+        )
+
+    def route(name: str, ours: Side, *theirs: Side) -> Route:
+        return Route(name, ours, [side for side in theirs if side.program.name not in missing])
+
+    ours = partial(Side, store.PROGRAM)
+    # These settings were the fastest of those with periods from 0.5 ms to 100 ms.
+    at_leader = pysyncobj("leader", period), pysyncobj("leader", "--single")
+    at_follower = pysyncobj("follower", period), pysyncobj("follower", "--single", period)
+    yield route("do at the leader", ours("leader", put), *at_leader)
+    yield route("do at a follower", ours("follower", put), *at_follower)
+    yield route("do through connect", ours("client", put), Side(etcd, "leader", write))
+    yield route("do, client processes", ours("clients", put), Side(etcd, "clients", write))
+    yield route("read at the leader", ours("leader", get))
+    yield route("read at a follower", ours("follower", get))
+    yield route("read through connect", ours("client", get), Side(etcd, "leader", read))
+    yield route("read, client processes", ours("clients", get), Side(etcd, "clients", read))
+    raw = [Side(program, "leader", write) for program in (OURS, go_peer("hashicorp"))]
+    yield route("propose (raw, trio)", *raw)
+
+
+def steps(chosen: Sequence[Route], options: argparse.Namespace) -> list[int]:
+    """Return the number of rows for each cluster that is started, one after the other."""
+    return [len(route.callers(options)) for route in chosen for _ in (route.ours, *route.theirs)]
+
+
+def estimate(chosen: Sequence[Route], options: argparse.Namespace) -> float:
+    """Return the seconds that `measure` takes on an idle machine."""
+    window: float = options.seconds * (1 + WARM_UP) + PAUSE_SECONDS
+    return sum(START_SECONDS + rows * int(options.runs) * window for rows in steps(chosen, options))
+
+
+async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[dict[str, Any]]:
+    """Return the rows, and print those of each route when it is measured."""
+    rows, progress = [], Progress(sum(steps(chosen, options)), quiet=not options.json)
+    if not options.json:
+        progress.print(COLUMNS.head())
+    for route in chosen:
+        sides = (route.ours, *route.theirs)
+        results = [await measure_side(route, side, options, progress) for side in sides]
+        for callers, ours, *theirs in zip(route.callers(options), *results, strict=True):
+            rows.append({"path": route.name, "callers": callers, **summary(route, ours, theirs)})
+            if not options.json:
+                progress.print(COLUMNS.line(rows[-1]))
+    progress.close()
+    return rows
+
+
+async def measure_side(
+    route: Route, side: Side, options: argparse.Namespace, progress: Progress
+) -> list[Runs]:
+    """Start a cluster, and return the runs for each number of callers."""
+    results = []
+    loop = {"warm": options.seconds * WARM_UP, "secs": options.seconds, **side.order}
+    async with open_cluster(side.program) as cluster:
+        if route.name.startswith("read"):  # write all keys, so that each read returns a value
+            write: dict[str, Any] = {
+                "call": store.PUT,
+                "size": len(store.VALUE),
+                "warm": 0,
+                "secs": 0,
+            }
+            await cluster.measure("load", c=len(store.KEYS), **write)
+        run: Callable[..., Awaitable[dict[str, Any]]] = partial(cluster.measure, at=side.at)
+        if side.at == "clients":
+            run = cluster.measure_clients
+        for callers in route.callers(options):
+            progress.step(f"{side.program.name}: {route.name}, {callers_text(callers)}")
+            results.append([await run(c=callers, **loop) for _ in range(options.runs)])
+    return results
+
+
+def summary(route: Route, ours: Runs, theirs: Sequence[Runs]) -> dict[str, Any]:
+    """Return the medians of one row, and the ratio to the peer's best settings."""
+    row: dict[str, Any] = {"ours": spread(run["ops_s"] for run in ours)}
+    row |= {key: median(run[key] for run in ours) for key in ("ops_s", "p50_ms", "p99_ms")}
+    if best := max((median(run["ops_s"] for run in runs) for runs in theirs), default=0):
+        peer = route.theirs[0].program.name
+        row |= {"peer": peer, "peer_rate": best, "ratio": row["ops_s"] / best}
+    return row
+
+
+def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
+    """Draw a chart for each route."""
+    charts = []
+    for name, own in groupby(rows, lambda row: row["path"]):
+        groups = {}
+        for row in own:
+            peer = {row["peer"]: row["peer_rate"]} if "peer" in row else {}
+            peer = {LABELS.get(name, name): rate for name, rate in peer.items()}
+            groups[callers_text(row["callers"])] = {"quorum": row["ops_s"], **peer}
+        charts.append(Bars(groups, name, "calls per second"))
+    draw_charts(path, *charts, columns=min(2, len(charts)))

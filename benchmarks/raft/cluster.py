@@ -1,0 +1,61 @@
+"""Our node program for raw proposals, and those of the peers. `quorum.bench.cluster` runs them.
+
+Any implementation, in any language, can be measured against ours, in turn and in the same run, if
+it answers the orders that `benchmarks/node.py` describes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import sys
+from pathlib import Path
+
+from quorum.bench.cluster import Program, free_ports
+
+__all__ = ["OURS", "add_against", "free_ports", "go_peer", "parse_peer", "python_peer"]
+
+BENCHMARKS = Path(__file__).parents[1]
+OURS = Program("quorum", (sys.executable, str(BENCHMARKS / "node.py")))
+GO_PEERS = ("hashicorp", "etcd")
+PEERS = {
+    "pysyncobj": ("pysyncobj_node.py", "--period=0.001"),
+    "pysyncobj-single": ("pysyncobj_node.py", "--single"),
+}
+
+
+def python_peer(name: str, file: str, *flags: str) -> Program:
+    """Return a program in `benchmarks/peers`."""
+    return Program(name, (sys.executable, str(BENCHMARKS / "peers" / file), *flags))
+
+
+def go_peer(name: str) -> Program:
+    """Return a program that `benchmarks/peers/build` makes."""
+    return Program(name, (str(BENCHMARKS / "peers" / "bin" / name),))
+
+
+def parse_peer(text: str) -> Program:
+    """Read the name of a known peer, or `NAME=COMMAND` for a node program of your own."""
+    name, equals, command = text.partition("=")
+    if equals and name and command:
+        return Program(name, tuple(shlex.split(command)))
+    if text in GO_PEERS:
+        if not Path(go_peer(text).argv[0]).exists():
+            raise argparse.ArgumentTypeError(f"first run `benchmarks/peers/build {text}`")
+        return go_peer(text)
+    if text not in PEERS:
+        known = ", ".join([*GO_PEERS, *PEERS])
+        raise argparse.ArgumentTypeError(f"write NAME=COMMAND, or one of: {known}")
+    return python_peer(text, *PEERS[text])
+
+
+def add_against(parser: argparse.ArgumentParser) -> None:
+    """Add the option that names peers."""
+    parser.add_argument(
+        "--against",
+        type=parse_peer,
+        action="append",
+        default=[],
+        metavar="PEER",
+        help=f"{', '.join([*GO_PEERS, *PEERS])}, or NAME=COMMAND of a node program; repeatable",
+    )

@@ -1,0 +1,110 @@
+"""The site has every page and is built without a warning, and its code is run or marked."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from docs import reference_pages
+from tests.docs import test_embedding
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+BLOCK = re.compile(r"(?m)^(?: *<!-- (.*) -->\n)? *```(.*)\n((?s:.*?))^ *```$")
+"""A fenced block, with the marker in the line above it, its language and its text."""
+NOT_CODE = ("", "text", "{toctree}", "{eval-rst}")
+RUN_WITHOUT_MARKERS = {
+    ("access-control.md", "sh"),  # test_docs_production.py
+    ("production.md", "sh"),  # the same
+    ("operations.md", "sh"),  # test_runbooks.py
+    ("restores.md", "sh"),  # both of these, for the two pages of this name
+    ("extending.md", "python"),  # test_docs_extending.py
+}
+README_COMMANDS = ("demo command", "test command", "long test command")
+"""`.ci/run` runs the tests with these words, and `test_demo.py` runs the demo."""
+TESTS = [
+    path.read_text()
+    for folder in ("tests/docs", "tests/examples", "tests/project", "apps/*/tests")
+    for path in ROOT.glob(f"{folder}/test_*.py")
+]
+PAGES = [*DOCS.rglob("*.md"), *ROOT.glob("apps/*/docs/*.md"), *ROOT.glob("benchmarks/**/*.md")]
+
+
+def test_every_page_has_a_place_in_the_site():
+    """Each is in one table of contents, and nothing else is."""
+    index = (DOCS / "index.md").read_text()
+    tables = re.findall(r"^```\{toctree\}\n(.*?)^```", index, re.MULTILINE | re.DOTALL)
+    listed = re.findall(r"^([\w.].*)$", "\n".join(tables), re.MULTILINE)
+    assert sorted(PAGES) == sorted((DOCS / f"{name}.md").resolve() for name in ["index", *listed])
+
+
+def words_on_path(heading: str) -> int:
+    """Return the words, code included, of the pages that a section of the first page links to."""
+    section = (DOCS / "index.md").read_text().split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    pages = set(re.findall(r"\]\(([^)#]+\.md)", section))
+    assert pages
+    return sum(len((DOCS / page).read_text().split()) for page in pages)
+
+
+@pytest.mark.parametrize(
+    ("heading", "words_max"), [("If you embed Raft", 12_000), ("If you build a registry", 6_000)]
+)
+def test_a_reading_path_is_short(heading, words_max):
+    """What few users need belongs into `docs/reference/`."""
+    assert words_on_path(heading) <= words_max
+
+
+def is_run(page: Path, marker: str, language: str, code: str) -> bool:
+    """Return whether a test takes all such blocks of a page, or this one by its marker's name."""
+    kind, _, name = marker.partition(": ")
+    if not name:
+        return marker in README_COMMANDS or (page.name, language) in RUN_WITHOUT_MARKERS
+    if kind in ("test", "fails", "anyio"):
+        return page.name in ("testing.md", "simulations.md")
+    if any(code == example.values[0] for example in test_embedding.EXAMPLES):
+        return True
+    return any(page.name in test and Path(name).stem in test for test in TESTS)
+
+
+def test_each_code_block_is_run_or_marked_as_a_fragment():
+    """A block that no test runs has `<!-- fragment -->` above it. In Python it must compile."""
+    unmarked = []
+    for page in [ROOT / "README.md", *ROOT.glob("apps/*/README.md"), *PAGES]:
+        for marker, language, code in BLOCK.findall(page.read_text()):
+            if (marker, language) == ("fragment", "python"):
+                compile(code, page, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+            elif not (
+                marker == "fragment" or language in NOT_CODE or is_run(page, marker, language, code)
+            ):
+                unmarked.append(f"{page.name}: {code.splitlines()[0]}")
+
+    assert [] == unmarked
+
+
+@pytest.mark.lint
+def test_the_site_is_built_without_a_warning(tmp_path):
+    """Its reference has each public name. This needs the dependency group `docs`."""
+    line = [
+        sys.executable,
+        "-m",
+        "sphinx",
+        "-n",
+        "-W",
+        "-q",
+        "-c",
+        str(DOCS),
+        str(ROOT),
+        str(tmp_path),
+    ]
+    done = subprocess.run(line, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stderr
+    for module, homes in reference_pages.homes().items():
+        page = (tmp_path / "docs" / "reference" / f"{module}.html").read_text()
+        described = re.findall(rf'<dt [^>]*id="{re.escape(module)}\.(\w+)"', page)
+        assert sorted(described) == [name for name, home in homes.items() if home == module]

@@ -1,0 +1,193 @@
+"""Every benchmark runs in its quick mode, so that none rots. Nothing here looks at times."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks import picture, report
+from benchmarks.__main__ import BENCHMARKS, EXPERIMENTS
+from benchmarks.agent.browser import CHROMIUM, NO_CHROMIUM
+from benchmarks.agent.cluster import LOAD
+from benchmarks.hosts import obstacle
+from benchmarks.raft import calls, client_pauses
+from benchmarks.raft.cluster import parse_peer
+from benchmarks.show import machine
+from quorum.bench.cluster import Program
+from quorum.bench.show import Bars, draw_charts
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", sorted((BENCHMARKS | EXPERIMENTS).keys() - {"report", "picture"}))
+def test_a_benchmark_runs_and_prints_its_ratios(name):
+    """It runs in its quick mode and prints a table."""
+    if name == "page" and CHROMIUM is None:
+        pytest.skip(NO_CHROMIUM)
+    if name == "consul" and not LOAD.exists():
+        pytest.skip("its load generator needs Go: run benchmarks/peers/build consul-load")
+    line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False)
+
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.strip()
+
+
+@pytest.mark.long
+def test_the_pauses_of_a_client_are_measured(monkeypatch):
+    """One fault and our own servers are enough to show that the trial works."""
+    if problem := obstacle():
+        pytest.skip(problem)
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setattr(client_pauses, "FAULTS", ("cut off",))
+    monkeypatch.setattr(client_pauses, "_find_etcd", lambda: None)
+    (row,), _ = client_pauses.measure(trials=1)
+
+    assert row.keys() == client_pauses.COLUMNS.keys()
+
+
+@pytest.mark.long
+def test_a_benchmark_that_forks_ends_quietly_as_a_background_job():
+    """A shell starts such a job with SIGINT ignored."""
+    line = ["sh", "-c", 'trap "" INT; exec "$0" -m benchmarks gossip_services --quick']
+    line += [sys.executable]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120, check=True)
+
+    assert "Traceback" not in done.stderr
+
+
+@pytest.mark.long
+def test_the_floor_serves_all_workloads_of_the_comparison():
+    """It is measured like a peer."""
+    line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
+    line += ["--against", f"floor={sys.executable} -m benchmarks.experiments.floor_node"]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=True)
+
+    assert "floor" in done.stdout
+
+
+@pytest.mark.long
+def test_a_benchmark_of_another_name_is_refused_with_the_list():
+    """The status is 2, as for any invalid command line."""
+    line = [sys.executable, "-m", "benchmarks", "everything"]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+
+    assert done.returncode == 2
+    assert "there is no benchmark 'everything'" in done.stderr
+    assert all(f"  {name}  " in done.stderr for name in BENCHMARKS | EXPERIMENTS)
+
+
+@pytest.mark.long
+def test_features_are_measured_against_the_core_without_them():
+    """Each batch size has ratios to the core with all features off."""
+    line = [sys.executable, "-m", "benchmarks", "core", "--features", "--quick", "--json"]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True)
+    rows = json.loads(done.stdout)["rows"]
+
+    assert [1, 16, 100, 512] == [row["batch"] for row in rows]
+    assert all(row["off_ratio"] == 1 for row in rows)
+    assert all(row[f"{name}_ratio"] > 0 for row in rows for name in ("on", "around", "sessions"))
+
+
+def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
+    """The text around them stays, and each new table says when and where it was measured."""
+    page = tmp_path / "page.md"
+    wire = "<!-- python -m benchmarks wire -->\nold figures\n<!-- end -->"
+    other = "<!-- python -m benchmarks core --runs 3 -->\nother figures\n<!-- end -->"
+    page.write_text(f"Before.\n{wire}\nBetween.\n{other}\n")
+
+    report.main(["wire", "--quick", f"--page={page}", f"--output={page}"])
+
+    assert page.read_text().startswith("Before.\n<!-- python -m benchmarks wire -->\n")
+    assert "old figures" not in page.read_text()
+    assert page.read_text().endswith(f"{machine()}.*\n<!-- end -->\nBetween.\n{other}\n")
+
+
+def test_the_picture_shows_the_recorded_results(tmp_path):
+    """After measuring, draw it again with `python -m benchmarks picture`."""
+    picture.main([f"--output={tmp_path / 'speed.svg'}"])
+
+    assert picture.PICTURE.read_text() == (tmp_path / "speed.svg").read_text()
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/explanations/performance.md"])
+def test_the_speed_on_a_page_is_that_of_the_report(page):
+    """Each ratio in its table is a cell of a measured table."""
+    measured = "".join(table[0] for table in report.TABLE.finditer(report.PAGE.read_text()))
+    _, heading, rows = (ROOT / page).read_text().partition("| Ratio |\n")
+    ratios = re.findall(r"\| \**([\d.,]+)\** \|$", rows, re.MULTILINE)
+
+    assert heading
+    assert not [ratio for ratio in ratios if f" {ratio} |" not in measured]
+
+
+@pytest.mark.long
+def test_a_plot_is_drawn(tmp_path):
+    """The benchmark writes a plot file on request."""
+    path = tmp_path / "plot.svg"
+    draw_charts(path, Bars({"1 caller": {"ours": 2.0, "theirs": 1.0}}, "Rates", "ops/s"))
+
+    assert "<svg" in path.read_text()
+
+
+def test_the_default_leads_with_do_and_is_planned_for_less_than_three_minutes():
+    """That includes all peers."""
+    routes = list(calls.routes(missing=()))
+
+    assert routes[0].name == "do at the leader"
+    assert routes[-1].name.startswith("propose")
+    assert calls.estimate(routes, calls.parse_options([])) < 180
+
+
+def test_a_peer_is_a_name_or_a_command():
+    """A node program in any language can be compared with ours."""
+    assert parse_peer("pysyncobj-single").argv[-1] == "--single"
+    assert parse_peer("mine=./node -store bolt") == Program("mine", ("./node", "-store", "bolt"))
+    with pytest.raises(argparse.ArgumentTypeError, match="NAME=COMMAND"):
+        parse_peer("unknown")
+
+
+@pytest.mark.long
+def test_the_node_program_serves_the_harness(tmp_path):
+    """A single node becomes ready, leads, and reports the result of a load."""
+    command = [sys.executable, str(ROOT / "benchmarks" / "node.py"), "--id", "0"]
+    command += ["--peers", "127.0.0.1:0", "--dir", str(tmp_path)]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+
+        def say(**message):
+            process.stdin.write(json.dumps(message) + "\n")
+            process.stdin.flush()
+
+        def hear(event):
+            for line in process.stdout:
+                heard = json.loads(line)
+                if heard["ev"] == event:
+                    return heard
+            raise AssertionError(f"the node ended before it said {event}")
+
+        try:
+            hear("ready")
+            leader = False
+            while not leader:
+                say(cmd="role")
+                leader = hear("role")["leader"]
+            say(cmd="load", c=4, size=128, warm=0.0, secs=1.0)
+            result = hear("result")
+        finally:
+            process.kill()
+
+    assert result["ops"] > 0
+    assert result["errs"] == 0

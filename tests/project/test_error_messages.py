@@ -1,0 +1,92 @@
+"""The class of an error says what became of the request, once, and no other code does."""
+
+import ast
+import pickle
+import re
+from copy import copy
+from pathlib import Path
+
+import pytest
+
+from catalog.errors import NoLeader
+from catalog.rpc.errors import fault_of, raised
+from quorum import errors
+from quorum.calls.retry import indeterminate, unavailable
+from quorum.remote.protocol import fields_of, result_of
+from quorumkit.errors import IN_DOUBT, NOT_WRITTEN
+
+ROOT = Path(__file__).resolve().parents[2]
+SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
+
+OUTCOME = re.compile(
+    r"nothing (changed|(was|has been) (?!tested)\w+)|may have (happened|been done)|had no effect",
+    re.IGNORECASE,
+)
+DRY_RUN = re.compile(r"dry run|--yes")
+"""A command that only shows its plan reports that as its result, not as an error."""
+DEFINITIONS = {"src/quorumkit/errors.py", "src/quorum/errors.py", "src/rumor/errors.py"}
+
+ERRORS = [
+    (errors.Unavailable("too few voters answer"), NOT_WRITTEN),
+    (errors.NotLeader("bob"), NOT_WRITTEN),
+    (errors.DiskStalled(None), NOT_WRITTEN),
+    (errors.Overloaded("too many requests wait"), NOT_WRITTEN),
+    (NoLeader("too few servers are up"), NOT_WRITTEN),
+    (errors.Indeterminate("the leader was lost"), IN_DOUBT),
+    (errors.AppliedWithoutResult("too large"), "The command was applied: do not repeat it."),
+]
+ERRORS_OF_ONE_PROCESS = [
+    (errors.Stopped("this server has stopped", in_doubt=False), NOT_WRITTEN),
+    (errors.ClusterRecovered("the cluster was restored", in_doubt=True), IN_DOUBT),
+    (errors.SessionExpired("the session has ended", never_happened=True), NOT_WRITTEN),
+]
+
+
+@pytest.mark.parametrize(("error", "outcome"), ERRORS + ERRORS_OF_ONE_PROCESS)
+def test_an_error_and_its_copies_end_with_the_outcome(error, outcome):
+    """A worker process sends its error to its parent with `pickle`."""
+    for each in (error, copy(error), pickle.loads(pickle.dumps(error))):
+        assert str(each) == f"{error.reason}. {outcome}"
+
+
+@pytest.mark.parametrize("error", [error for error, _ in ERRORS])
+def test_both_protocols_send_only_the_reason(error):
+    """The receiver's class adds the outcome again."""
+    with pytest.raises(errors.QuorumError) as received:
+        result_of([1, *fields_of(error)])
+    for each in (received.value, raised(*fault_of(error))):
+        assert (each.reason, str(each)) == (error.reason, str(error))  # type: ignore[attr-defined]
+
+
+def test_a_quoted_error_has_no_outcome():
+    """The outcome of the last attempt is not that of the call."""
+    last = errors.NotLeader("bob")
+    quote = "The last error: not the leader; ask bob."
+    assert str(indeterminate("no success", last)) == f"no success. {quote} {IN_DOUBT}"
+    assert str(unavailable(5, last, in_doubt=False)).endswith(f"{quote} {NOT_WRITTEN}")
+
+
+def texts(tree):
+    """Yield the string literals of a module, except for its docstrings."""
+    docstrings = set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Expr):
+            docstrings.add(node.value)
+        elif isinstance(node, ast.Constant) and type(node.value) is str and node not in docstrings:
+            yield node
+
+
+def test_no_message_gives_the_outcome_by_hand():
+    """If this fails, delete the clause, and raise the class that has this outcome."""
+    found = []
+    for path in SOURCES:
+        name, source = path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8")
+        if name in DEFINITIONS or name.startswith("src/quorum/sqlite/"):
+            continue
+        if re.search(r"[Nn]othing|happened|effect", source):  # parsing all files is slow
+            found += [
+                f"{name}:{text.lineno}"
+                for text in texts(ast.parse(source))
+                if OUTCOME.search(text.value) and not DRY_RUN.search(text.value)
+            ]
+    assert not found

@@ -1,0 +1,267 @@
+"""Automated style checks: lint, types, import contracts, sizes, and a test file per core module."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
+TESTS = sorted([*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("apps/*/tests/**/test_*.py")])
+
+FUNCTION_LINES_MAX = 70
+IMPURE = {
+    "trio",
+    "socket",
+    "os",
+    "time",
+    "random",
+    "logging",
+    "threading",
+    "asyncio",
+    "cbor2",
+    "cattrs",
+}
+
+
+def functions(parent: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
+    """Yield all functions, also nested ones. Expressions cannot contain any, and are skipped."""
+    for node in ast.iter_child_nodes(parent):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node
+        if not isinstance(node, ast.expr):
+            yield from functions(node)
+
+
+def name_of(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+@pytest.mark.lint
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["ruff", "check"],
+        ["ruff", "format", "--check"],
+        ["mypy"],
+        ["importlinter.cli", "lint"],
+    ],
+    ids=["ruff", "format", "mypy", "import-linter"],
+)
+def test_linters_report_no_problems(command):
+    """The tools use only the configuration in pyproject.toml."""
+    module, *arguments = command
+    if module == "importlinter.cli":
+        line = [str(Path(sys.executable).parent / "lint-imports")]
+    else:
+        line = [sys.executable, "-m", module, *arguments]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.lint
+def test_functions_are_short():
+    """Functions fit on a screen; their documentation may be long."""
+    too_long = []
+    for path in SOURCES:
+        for node in functions(ast.parse(path.read_bytes())):
+            length = (node.end_lineno or node.lineno) - node.lineno + 1
+            length -= (ast.get_docstring(node) or "").count("\n")
+            if length > FUNCTION_LINES_MAX:
+                too_long.append(f"{name_of(path)}: {node.name} has {length} lines")
+
+    assert [] == too_long
+
+
+def test_the_sources_have_no_open_tasks():
+    """What is missing belongs in an issue."""
+    task = re.compile(rb"\b(TODO|FIXME|XXX)\b|NotImplementedError")
+
+    assert [] == [name_of(path) for path in SOURCES if task.search(path.read_bytes())]
+
+
+def imports_by_module(roots: list[Path]) -> dict[str, set[str]]:
+    """Return the modules that each one imports: in its stub, in functions and for types, too."""
+    files = {
+        path: ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        for root in roots
+        for path in (*root.rglob("*.py"), *root.rglob("*.pyi"))
+    }
+    imports: dict[str, set[str]] = {module: set() for module in files.values()}
+    for path, module in files.items():
+        package = module if path.stem == "__init__" else module.rpartition(".")[0]
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Import):
+                imports[module] |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                source = resolve_name("." * node.level + (node.module or ""), package)
+                names = (f"{source}.{alias.name}" for alias in node.names)
+                imports[module] |= {name if name in imports else source for name in names}
+    return imports
+
+
+def import_cycle(*roots: Path) -> list[str]:
+    """Return modules of which each imports the next, and the last is the first; or else none."""
+    try:
+        TopologicalSorter(imports_by_module(list(roots))).prepare()
+    except CycleError as error:
+        return list(reversed(error.args[1]))
+    return []
+
+
+@pytest.mark.lint
+def test_no_files_import_each_other_in_a_circle():
+    """This holds for the library and the applications, also for type checking alone."""
+    assert [] == import_cycle(ROOT / "src", *ROOT.glob("apps/*/src"))
+
+
+@pytest.mark.parametrize(
+    "back",
+    [
+        "import top.one",
+        "from . import one",
+        "from top import name",
+        "if TYPE_CHECKING:\n    from top.one import name",
+        "def later():\n    from top import one",
+    ],
+)
+def test_each_kind_of_import_can_close_a_circle(tmp_path, back):
+    """The check above reads stubs, functions and the imports for type checkers."""
+    (top := tmp_path / "top").mkdir()
+    (top / "__init__.pyi").write_text("from top.one import name as name")
+    (top / "one.py").write_text("from top import two")
+    (top / "two.py").write_text("")
+    assert [] == import_cycle(tmp_path)
+
+    (top / "two.py").write_text(back)
+    assert {"top.one", "top.two"} <= set(import_cycle(tmp_path))
+
+
+def impurities(path: Path, allowed: set[str]) -> Iterator[str]:
+    """Yield what could make this module of a core or a simulator behave differently each time."""
+    tree = ast.parse(path.read_bytes())
+    for statement in tree.body:
+        modules = []
+        if isinstance(statement, ast.Import):
+            modules = [alias.name for alias in statement.names]
+        elif ast.unparse(statement) == "from random import Random":
+            continue  # a generator with a seed is deterministic
+        elif isinstance(statement, ast.ImportFrom):
+            modules = [statement.module or ""]
+        for module in modules:
+            if module.split(".")[0] in IMPURE - allowed:
+                yield f"{name_of(path)} imports {module}"
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and ast.unparse(node) == "Random()":
+            yield f"{name_of(path)} draws a seed from the system in line {node.lineno}"
+        if isinstance(node, ast.For | ast.comprehension) and isinstance(
+            node.iter, ast.Set | ast.SetComp
+        ):
+            yield f"{name_of(path)} iterates over a set in line {node.iter.lineno}"
+
+
+@pytest.mark.parametrize(
+    ("patterns", "allowed"),
+    [
+        (["src/*/core/**/*.py", "src/quorum/pending/*.py", "src/quorum/codec.py"], set()),
+        (["tests/simulation/raft/world/*.py"], {"cbor2"}),
+        (
+            [
+                "src/*/testing/simulat*.py",
+                "src/quorum/testing/client.py",
+                "src/quorum/testing/history.py",
+                "src/quorum/testing/reference.py",
+                "src/quorumkit/simulation/faults.py",
+                "src/quorumkit/simulation/run.py",
+            ],
+            {"trio"},  # their trio has a virtual clock and a seeded order of tasks
+        ),
+    ],
+    ids=["cores", "the simulator of the core", "simulate"],
+)
+def test_cores_and_simulators_are_deterministic(patterns, allowed):
+    """They use no clock, no unseeded randomness and no iteration over sets."""
+    found = [sorted(ROOT.glob(pattern)) for pattern in patterns]
+
+    assert all(found), "a pattern matches no file"
+    assert [] == [each for paths in found for path in paths for each in impurities(path, allowed)]
+
+
+@pytest.mark.lint
+def test_every_test_says_what_fact_it_shows():
+    """Each test has a docstring."""
+    assert [] == [
+        f"{name_of(path)}::{node.name}"
+        for path in TESTS
+        for node in functions(ast.parse(path.read_bytes()))
+        if node.name.startswith("test_") and not ast.get_docstring(node)
+    ]
+
+
+@pytest.mark.parametrize("package", ["quorum", "rumor"])
+def test_each_file_of_a_core_has_its_test_file(package):
+    """For example, core/log.py has tests/…/test_log.py."""
+    exempt = {
+        "__init__",
+        "state",
+        "messages",
+        "events",
+        "effects",
+        "statistics",
+    }  # covered by the rules that use them
+    for path in (ROOT / "src" / package / "core").rglob("*.py"):
+        if path.stem not in exempt:
+            folder = ROOT / "tests" / path.parent.relative_to(ROOT / "src")
+            assert (folder / f"test_{path.stem}.py").exists(), path.name
+
+
+def test_each_package_tells_type_checkers_that_it_is_typed():
+    """Without the marker in `quorumkit`, users would see all of `aio` and `blocking` as `Any`."""
+    packages = [*ROOT.glob("src/*/__init__.py"), *ROOT.glob("apps/*/src/*/__init__.py")]
+
+    assert [] == [name_of(path) for path in packages if not path.with_name("py.typed").exists()]
+
+
+def test_public_names_are_those_in_all():
+    """Each package says what it offers."""
+    for package in ("quorum", "rumor", "catalog"):
+        module = __import__(package)
+        assert module.__doc__
+        assert all(hasattr(module, name) for name in module.__all__)
+
+
+def test_the_library_with_its_tests_and_examples_needs_no_application():
+    """`python -m tests.systems.versions --wheel` runs them with the library alone."""
+    application = re.compile(
+        r"\b(catalog_agent|quorum_(patroni|sqlite)|apps\.(agent|patroni|sqlite))\b"
+    )
+    paths = [path for top in ("src", "tests", "examples") for path in ROOT.glob(f"{top}/**/*.py")]
+    found = {name_of(path) for path in paths if application.search(path.read_text("utf-8"))}
+
+    assert {
+        "tests/systems/portable.py",
+        "tests/project/test_tidy.py",
+    } == found  # the first is for whole programs
+    assert not application.search((ROOT / "docs" / "reference" / "api.md").read_text())
+
+
+@pytest.mark.parametrize("folder", sorted(ROOT.glob("apps/*/")), ids=lambda folder: folder.name)
+def test_an_application_is_released_with_the_library(folder):
+    """It has the same version and licence, and needs exactly that version."""
+    library, own = (
+        tomllib.loads((one / "pyproject.toml").read_text())["project"] for one in (ROOT, folder)
+    )
+
+    assert library["version"] == own["version"]
+    assert own["dependencies"][0].endswith(f"=={library['version']}")
+    assert (ROOT / "LICENSE").read_text() == (folder / "LICENSE").read_text()
