@@ -20,6 +20,7 @@ from attrs import frozen
 
 from quorumkit.durable_files import fixed_path
 from quorumkit.secret import HOW_TO_GIVE, SecretContext
+from quorumkit.streams import Encryption, TlsStream
 
 FilePath: TypeAlias = str | PathLike[str]
 
@@ -56,9 +57,13 @@ class Contexts(Protocol):
         """Return the context for connections that this program accepts."""
 
 
-def uses_secret(connection: trio.SSLStream[Any] | ssl.SSLObject) -> bool:
+def uses_secret(connection: TlsStream | ssl.SSLObject) -> bool:
     """Return whether the other end must hold the secret, which entitles it to any name and role."""
-    return isinstance(connection.context, SecretContext)
+    return isinstance(_ssl_object(connection).context, SecretContext)
+
+
+def _ssl_object(connection: TlsStream | ssl.SSLObject) -> ssl.SSLObject:
+    return connection.encryption.ssl_object if isinstance(connection, TlsStream) else connection
 
 
 def secret_contexts(secret: str) -> Contexts:
@@ -278,9 +283,9 @@ def _der_values(data: bytes) -> Iterator[tuple[int, bytes]]:
         data = data[start + size :]
 
 
-def certificate_names(connection: trio.SSLStream[Any] | ssl.SSLObject) -> tuple[str, ...]:
+def certificate_names(connection: TlsStream | ssl.SSLObject) -> tuple[str, ...]:
     """Return the subject alternative names (dNSName, URI) in the other end's certificate."""
-    certificate: Any = connection.getpeercert() or {}
+    certificate: Any = _ssl_object(connection).getpeercert() or {}
     pairs = certificate.get("subjectAltName", ())
     return tuple(name for kind, name in pairs if kind in ("DNS", "URI"))
 
@@ -297,10 +302,10 @@ async def start_tls(
     failure: type[Exception],
     *,
     server_side: bool = False,
-) -> trio.SSLStream[trio.SocketStream]:
+) -> TlsStream:
     """Return the encrypted stream after its handshake, or raise `failure` with the reason."""
     context = contexts.server_context() if server_side else contexts.client_context()
-    stream = trio.SSLStream(raw, context, server_side=server_side, https_compatible=True)
+    stream = TlsStream(raw, Encryption(context, server_side=server_side))
     try:
         await stream.do_handshake()
     except trio.BrokenResourceError as error:
@@ -312,8 +317,8 @@ async def start_tls(
             raise failure(OTHER_SECRET if is_certain else guess) from error
         if isinstance(cause, ssl.SSLCertVerificationError):
             what = f"its certificate is not accepted: {cause.verify_message}"
-        elif isinstance(cause, ssl.SSLEOFError) or not isinstance(cause, ssl.SSLError):
-            if stream.server_side:  # the caller gave up, and knows why
+        elif not isinstance(cause, ssl.SSLError):
+            if server_side:  # the caller gave up, and knows why
                 raise
             # Usually the other end is stopping. If it has no TLS, its own log says so.
             raise failure("it closed the connection; if it is running, see its log") from error

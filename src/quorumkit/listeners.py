@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from quorumkit.addresses import WILDCARDS, Address, is_ip_address, is_localhost
+from quorumkit.streams import TlsStream, raw_stream
 from quorumkit.system import open_socket
 
 log = logging.getLogger("quorumkit")
@@ -64,12 +65,9 @@ def plain_host(host: str) -> str:
     return host.removeprefix(MAPPED) if "." in host else host
 
 
-def peer_host(
-    stream: trio.SocketStream | trio.SSLStream[trio.SocketStream], default: str = "nowhere"
-) -> str:
+def peer_host(stream: trio.SocketStream | TlsStream, default: str = "nowhere") -> str:
     """Return the address of the other end, or `default` if the connection has broken."""
-    raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
     try:
-        return plain_host(str(raw.socket.getpeername()[0]))
+        return plain_host(str(raw_stream(stream).socket.getpeername()[0]))
     except OSError:
         return default

@@ -268,14 +268,6 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_inherited)
 
 
-def direct_socket(stream: trio.abc.Stream) -> trio.socket.SocketType | None:
-    """Return the socket of a stream if `os.read` and `os.write` may use it, which saves tasks.
-
-    They cannot with TLS, and on Windows, where a socket is no file.
-    """
-    return stream.socket if isinstance(stream, trio.SocketStream) and not IS_WINDOWS else None
-
-
 def wait_for_sockets(
     to_read: list[socket.socket], to_write: list[socket.socket], seconds: float
 ) -> None:

@@ -6,9 +6,10 @@ import trio
 from attrs import field, frozen
 
 import quorum
-from catalog.config.tls import SecureStream, check_names
+from catalog.config.tls import check_names
 from catalog.errors import ProtocolError
 from quorumkit.certificates import certificate_names
+from quorumkit.streams import TlsStream
 
 
 @frozen
@@ -18,15 +19,15 @@ class ServersOnly(quorum.Tls):
     role: str = field(kw_only=True)
     """The name in the certificates of all servers."""
 
-    async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
+    async def dial(self, stream: trio.SocketStream, name: str) -> TlsStream:
         """See `quorum.Tls.dial`."""
         return self._checked(await super().dial(stream, name))
 
-    async def accept(self, stream: trio.SocketStream) -> SecureStream:
+    async def accept(self, stream: trio.SocketStream) -> TlsStream:
         """See `quorum.Tls.accept`."""
         return self._checked(await super().accept_client(stream))
 
-    async def accept_client(self, stream: trio.SocketStream) -> SecureStream:
+    async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
         """Accept a caller of `quorum.connect` only if it has one of the roles in `clients`."""
         secure = await super().accept_client(stream)
         if set(self.clients).isdisjoint(certificate_names(secure)):
@@ -35,7 +36,7 @@ class ServersOnly(quorum.Tls):
             )
         return secure
 
-    def _checked(self, stream: SecureStream) -> SecureStream:
+    def _checked(self, stream: TlsStream) -> TlsStream:
         try:
             check_names(stream, [self.role])
         except ProtocolError as error:

@@ -34,9 +34,9 @@ from quorumkit.certificates import (
     secret_contexts,
     uses_secret,
 )
+from quorumkit.streams import TlsStream
 
-SecureStream: TypeAlias = trio.SSLStream[trio.SocketStream]
-Stream: TypeAlias = trio.SocketStream | SecureStream
+Stream: TypeAlias = trio.SocketStream | TlsStream
 
 
 ROLE_NAME = re.compile(r"(server|client|user)\.([\w-]+)\.catalog")
@@ -123,7 +123,7 @@ def check_names(stream: Stream, names: Iterable[str]) -> None:
 
     Only certificate files are checked.
     """
-    if not isinstance(stream, trio.SSLStream) or uses_secret(stream):
+    if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
     present = certificate_names(stream)
     for missing in (name for name in names if name not in present):
@@ -137,7 +137,7 @@ def check_role(stream: Stream, roles: tuple[str, ...], datacenter: str = "") -> 
 
     Without a `datacenter` any one is accepted. Only certificate files are checked.
     """
-    if not isinstance(stream, trio.SSLStream) or uses_secret(stream):
+    if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
     names = certificate_names(stream)
     found = filter(None, map(ROLE_NAME.fullmatch, names))

@@ -7,7 +7,6 @@ wait for `room` before they add a frame.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from math import inf
 
@@ -15,10 +14,10 @@ import trio
 
 from catalog.errors import ProtocolError
 from catalog.rpc.frames import Frame, FrameReader, encode
-from quorumkit.system import direct_socket
+from quorumkit.streams import Bytes, encrypt_for, raw_stream, receive_next, send_now
 
 CHUNK_BYTES = 65_536
-"""Size of a read, and of a write."""
+"""Size of a write."""
 WAITING_BYTES_MAX = 1024 * 1024
 """`room` waits while more than this waits to be sent."""
 SEND_SECONDS_MAX = 30.0
@@ -41,9 +40,8 @@ class FrameStream:
 
     def __init__(self, stream: trio.abc.Stream, *, frame_bytes_max: int) -> None:
         self._stream = stream
-        self._socket = direct_socket(stream)
         self._reader = FrameReader(frame_bytes_max=frame_bytes_max)
-        self._waiting: list[bytes] = []
+        self._waiting: list[Bytes] = []
         self._waiting_bytes = 0
         """Bytes that were not sent yet."""
         self._wakeup = trio.Event()
@@ -56,20 +54,11 @@ class FrameStream:
 
     def put(self, frame: Frame) -> None:
         """Send a frame as far as the kernel takes it, and queue the rest; call `room` before."""
-        data = encode(frame)
-        if self._socket is not None and not self._waiting_bytes:  # with TLS the task sends
-            try:
-                sent = os.write(self._socket.fileno(), data)
-            except BlockingIOError:
-                sent = 0
-            except OSError:
-                return  # the connection is broken: `receive` raises the reason
-            if sent == len(data):
-                return
-            data = data[sent:]
-        self._waiting.append(data)
-        self._waiting_bytes += len(data)
-        self._wakeup.set()
+        prepare = encrypt_for if self._waiting_bytes else send_now
+        if rest := prepare(self._stream, encode(frame)):
+            self._waiting.append(rest)
+            self._waiting_bytes += len(rest)
+            self._wakeup.set()
 
     @property
     def full(self) -> bool:
@@ -87,7 +76,7 @@ class FrameStream:
         view = memoryview(data)
         for start in range(0, len(view), CHUNK_BYTES):
             with trio.fail_after(SEND_SECONDS_MAX):
-                await self._stream.send_all(view[start : start + CHUNK_BYTES])
+                await raw_stream(self._stream).send_all(view[start : start + CHUNK_BYTES])
         self._waiting_bytes -= len(data)
 
     async def write(self) -> None:
@@ -106,7 +95,7 @@ class FrameStream:
         """
         reported = inf
         while True:
-            data = await self._read()
+            data = await receive_next(self._stream)
             self.heard = trio.current_time()
             if not data:
                 if self._reader.buffered:
@@ -118,16 +107,6 @@ class FrameStream:
             if self.heard - reported >= PROGRESS_SECONDS:
                 reported = self.heard
                 self.on_progress()
-
-    async def _read(self) -> bytes:
-        if self._socket is None:
-            return bytes(await self._stream.receive_some(CHUNK_BYTES))
-        while True:
-            await trio.lowlevel.wait_readable(self._socket.fileno())
-            try:
-                return os.read(self._socket.fileno(), CHUNK_BYTES)
-            except BlockingIOError:
-                continue
 
     async def close(self) -> None:
         """Close the stream at once."""

@@ -17,6 +17,7 @@ from quorum.net.peer import Peer, Process
 from quorum.net.wire import Announcement
 from quorumkit.addresses import Address, format_address, parse_address
 from quorumkit.backoff import pauses
+from quorumkit.streams import raw_stream
 
 PROBE_PAUSE_MIN, PROBE_PAUSE_MAX = 0.5, 60.0
 """Seconds between two probes of a peer that does not answer at the best of its addresses."""
@@ -95,7 +96,7 @@ class Announcer:
         Raise `DialError` unless that peer accepts this server, as one of another cluster would not.
         """
         async with await self._open_probe(name, "", address) as stream:
-            raw = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+            raw = raw_stream(stream)
             return candidates(self.announcement, None, seen_at=raw.socket.getsockname()[0])[0]
 
     def _stored_address(self) -> Address | None:

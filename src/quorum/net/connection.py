@@ -20,7 +20,6 @@ time, and both ends take the progress as a sign of life (`Receiver.part_received
 
 from __future__ import annotations
 
-import os
 import socket
 import ssl
 from collections import deque
@@ -34,7 +33,7 @@ from quorum.net.framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
 from quorumkit.certificates import SECRET_HINT, TLS_HANDSHAKE
 from quorumkit.listeners import peer_host
-from quorumkit.system import direct_socket
+from quorumkit.streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
 
 NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
 
@@ -43,9 +42,6 @@ HELLO_BYTES_MAX = 1024
 
 HANDSHAKE_TIMEOUT = 5.0
 """The timeout for exchanging both `Hello` frames, in seconds."""
-
-READ_BYTES = 1 << 16
-"""Most bytes in one read; all frames in it reach the core as one batch."""
 
 OUTBOX_BYTES_MAX = 32 << 20
 """Bytes that wait for one peer to read, before the oldest frames are dropped."""
@@ -66,8 +62,7 @@ RECEIVING = b"\x00\x43"
 _RECEIVING_FRAME = frame(RECEIVING)
 _CUT = "the connection was closed too early: the other end's log may say why"
 
-SecureStream: TypeAlias = trio.SSLStream[trio.SocketStream]
-Stream: TypeAlias = trio.SocketStream | SecureStream
+Stream: TypeAlias = trio.SocketStream | TlsStream
 
 
 class Connection:
@@ -96,7 +91,6 @@ class Connection:
         self._notice_seconds = notice_seconds
         self._next_notice = 0.0
         self._buffers_grew = buffers_grew
-        self._socket = direct_socket(stream)
         self._draining = False
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
@@ -127,18 +121,10 @@ class Connection:
             self._buffers_grew(size)
             return
         data = frames[0] if len(frames) == 1 else b"".join(frames)
-        sent = 0
-        if self._socket is not None:  # with TLS the task does all of the sending
-            try:
-                sent = os.write(self._socket.fileno(), data)
-            except BlockingIOError:
-                pass
-            except OSError:
-                return  # the connection is broken: `receive` will raise
-        if sent < len(data):
+        if rest := send_now(self._stream, data):
             self._draining, self._draining_bytes = True, len(data)
             self._buffers_grew(len(data))
-            self._nursery.start_soon(self._drain, memoryview(data)[sent:])
+            self._nursery.start_soon(self._drain, rest)
 
     async def wait_room(self, size: int) -> None:
         """Wait until `send` can take this many bytes without dropping any. Not a checkpoint."""
@@ -151,14 +137,7 @@ class Connection:
         Raise `OSError` or `ProtocolError` when the stream breaks or ends within a frame.
         """
         while True:
-            if self._socket is None:
-                data = await _receive_some(self._stream)
-            else:
-                await trio.lowlevel.wait_readable(self._socket.fileno())
-                try:
-                    data = os.read(self._socket.fileno(), READ_BYTES)
-                except BlockingIOError:
-                    continue
+            data = await _receive_some(self._stream)
             if not data:
                 if self._reader.buffered:
                     raise ProtocolError("the connection was closed within a frame")
@@ -193,12 +172,12 @@ class Connection:
             self.send((_RECEIVING_FRAME,))
             self._part_received()
 
-    async def _drain(self, data: bytes | memoryview) -> None:
-        """Send the outbox until it is empty."""
+    async def _drain(self, data: Bytes) -> None:
+        """Send the rest that `send_now` has left, and then the outbox until it is empty."""
         try:
             while data:
-                await self._stream.send_all(data)
-                data = b"".join(self._outbox)
+                await raw_stream(self._stream).send_all(data)
+                data = encrypt_for(self._stream, b"".join(self._outbox))
                 self._draining_bytes = len(data)
                 self._clear_outbox()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -287,10 +266,10 @@ def _cut() -> NoReturn:
     raise ProtocolError(_CUT)
 
 
-async def _receive_some(stream: trio.abc.Stream, most: int = READ_BYTES) -> bytes:
+async def _receive_some(stream: trio.abc.Stream, most: int | None = None) -> bytes:
     """Read from a plain or TLS stream; raise ConnectionError if it is broken."""
     try:
-        return bytes(await stream.receive_some(most))
+        return bytes(await (receive_next(stream) if most is None else stream.receive_some(most)))
     except trio.BrokenResourceError as error:
         cause = error.__cause__
         if isinstance(cause, ssl.SSLError):

@@ -26,7 +26,7 @@ from attrs import field, frozen
 
 from quorum.errors import ConfigError, ProtocolError
 from quorum.log import log_event
-from quorum.net.connection import SecureStream, read_magic, tune
+from quorum.net.connection import read_magic, tune
 from quorum.net.framing import MAGIC
 from quorumkit.certificates import (
     TLS_HANDSHAKE,
@@ -39,13 +39,14 @@ from quorumkit.certificates import (
     uses_secret,
 )
 from quorumkit.secret import read_secret
+from quorumkit.streams import TlsStream
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
     return tuple(map(str.strip, names.split(",")) if isinstance(names, str) else names)
 
 
-def check_server_name(connection: SecureStream | ssl.SSLObject, name: str) -> None:
+def check_server_name(connection: TlsStream | ssl.SSLObject, name: str) -> None:
     """Raise `ProtocolError` unless the certificate of the other end contains this name."""
     names = certificate_names(connection)
     if name not in names and not uses_secret(connection):
@@ -61,7 +62,7 @@ class BaseTls:
 
     _certificates: Contexts
 
-    async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
+    async def dial(self, stream: trio.SocketStream, name: str) -> TlsStream:
         """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
         tune(stream)
         await stream.send_all(MAGIC)
@@ -73,11 +74,11 @@ class BaseTls:
         """Return the context for a connection that is dialled now; see `check_server_name`."""
         return self._certificates.client_context()
 
-    async def accept(self, stream: trio.SocketStream) -> SecureStream:
+    async def accept(self, stream: trio.SocketStream) -> TlsStream:
         """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
         return await self.accept_client(stream)
 
-    async def accept_client(self, stream: trio.SocketStream) -> SecureStream:
+    async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
         """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
         tune(stream)
         start = await read_magic(stream, len(MAGIC))

@@ -18,12 +18,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from quorum import ConfigError, ProtocolError, TcpLinks, Tls
 from quorum.core.effects import Send
 from quorum.core.messages import InstallSnapshot, SnapshotMark, TimeoutNow
-from quorum.net import connection
 from quorum.net import tcp as links
 from quorum.net.connection import greet
 from quorum.net.framing import MAGIC, frame
 from quorum.net.wire import Hello, encode_hello
 from quorum.storage.memory_storage import MemorySnapshot
+from quorumkit import streams
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20
@@ -251,7 +251,7 @@ async def test_a_caller_that_falls_silent_is_disconnected(
 
 async def test_a_reader_that_is_slow_gets_everything_through_tls(nursery, issuer, monkeypatch):
     """The outbox works behind TLS as before."""
-    monkeypatch.setattr(connection, "READ_BYTES", 1000)
+    monkeypatch.setattr(streams, "READ_BYTES", 1000)
     ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     ann.learn("bob", bob.address)

@@ -8,7 +8,6 @@ that arrived meanwhile.
 from __future__ import annotations
 
 import ssl
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
@@ -16,13 +15,14 @@ from attrs import frozen
 from quorum.core.messages import Members, NodeId
 from quorum.errors import ProposalError, ProtocolError
 from quorum.net.client_port import BODY_BYTES_MAX
-from quorum.net.connection import KEEPALIVE, READ_BYTES, RECEIVING
+from quorum.net.connection import KEEPALIVE, RECEIVING
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.net.tls import BaseTls, check_server_name
 from quorum.remote import protocol
 from quorum.remote.core.cluster import KnownCluster
 from quorumkit.addresses import Address
 from quorumkit.certificates import OTHER_SECRET, SECRET_HINT, uses_secret
+from quorumkit.streams import Encryption
 from quorumkit.versions import Versions
 
 if TYPE_CHECKING:
@@ -84,7 +84,8 @@ class ClientConnection:
         self.batches_answered = 0
         self.checks_retired = 0
         """The checks since the core has stopped using this connection for new requests."""
-        self._tls = None if tls is None else _Encryption(tls, cluster.names.get(server, server[0]))
+        self._tls = None if tls is None else Encryption(tls.client_context())
+        self._server_name = cluster.names.get(server, server[0])
         self._reader = FrameReader(limit=BODY_BYTES_MAX)
         self._clear_text, self._frames = PREFIX + MAGIC, [_HELLO]
         self._last_number = 0
@@ -139,7 +140,7 @@ class ClientConnection:
         if not data:
             raise ConnectionError("it closed the connection" if self.greeting else REFUSED)
         self._checks_since_data = 0
-        bodies = self._reader.feed(data if self._tls is None else self._tls.decrypt(data))
+        bodies = self._reader.feed(data if self._tls is None else self._decrypt(self._tls, data))
         if bodies or self._reader.buffered:  # a keepalive does not prove that the server hears us
             self._checks_since_progress = 0
         replies = []
@@ -166,6 +167,19 @@ class ClientConnection:
             self._checks_since_hello = 0
         elif self._checks_since_output >= KEEPALIVE_CHECKS and not self.is_full:
             self._frames.append(KEEPALIVE)
+
+    def _decrypt(self, tls: Encryption, data: bytes) -> bytes:
+        was_established = tls.is_established
+        try:
+            data = tls.decrypt(data)
+        except ssl.SSLCertVerificationError as error:
+            why = f"its TLS certificate is not accepted: {error.verify_message}"
+            raise ProtocolError(OTHER_SECRET if uses_secret(tls.ssl_object) else why) from error
+        except ssl.SSLError as error:
+            raise ProtocolError(f"TLS has failed: {error.reason or error}") from error
+        if tls.is_established and not was_established:
+            check_server_name(tls.ssl_object, self._server_name)
+        return data
 
     def _take_greeting(self, reply: list[Any]) -> None:
         self._hello_number = None
@@ -197,40 +211,3 @@ def _read_greeting(result: object) -> Greeting:
             return Greeting(known, server, leader, room, release, why, unconnected)
         case _:
             raise ProtocolError("its release of quorumkit is too old: upgrade it to 0.4 first")
-
-
-class _Encryption:
-    """TLS in memory, so that all drivers share it."""
-
-    def __init__(self, tls: BaseTls, name: str) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._ssl = tls.client_context().wrap_bio(self._incoming, self._outgoing)
-        self._name = name
-        self.is_established = False
-        self.decrypt(b"")  # makes the first message of the handshake
-
-    def encrypt(self, data: bytes) -> bytes:
-        if data:
-            self._ssl.write(data)
-        return self._outgoing.read()
-
-    def decrypt(self, data: bytes) -> bytes:
-        self._incoming.write(data)
-        parts = []
-        try:
-            with suppress(ssl.SSLWantReadError):
-                if not self.is_established:
-                    self._ssl.do_handshake()
-                    check_server_name(self._ssl, self._name)
-                    self.is_established = True
-                while part := self._ssl.read(READ_BYTES):
-                    parts.append(part)
-        except ssl.SSLCertVerificationError as error:
-            if uses_secret(self._ssl):
-                raise ProtocolError(OTHER_SECRET) from error
-            raise ProtocolError(
-                f"its TLS certificate is not accepted: {error.verify_message}"
-            ) from error
-        except ssl.SSLError as error:
-            raise ProtocolError(f"TLS has failed: {error.reason or error}") from error
-        return b"".join(parts)

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 from quorum.calls.batches import BATCH_CALLS_MAX
-from quorum.net.connection import READ_BYTES
 from quorum.remote.core.choice import FAULTS, Dial
 from quorum.remote.core.client import ClientCore
 from quorum.remote.core.connection import ClientConnection
@@ -19,6 +18,7 @@ from quorum.remote.core.requests import RemoteCall
 from quorum.remote.drivers.base import ClientDriver
 from quorumkit.addresses import Address
 from quorumkit.dialler import DialError, on_asyncio
+from quorumkit.streams import READ_BYTES
 
 R = TypeVar("R")
 

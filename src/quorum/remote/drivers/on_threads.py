@@ -18,7 +18,6 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from quorum.errors import Indeterminate
-from quorum.net.connection import READ_BYTES
 from quorum.remote.core.choice import Dial
 from quorum.remote.core.client import ClientCore
 from quorum.remote.core.connection import CHECK_SECONDS, ClientConnection
@@ -27,6 +26,7 @@ from quorum.remote.drivers.base import ClientDriver
 from quorumkit.addresses import Address
 from quorumkit.bridge.from_threads import seconds_left, timed_out
 from quorumkit.dialler import DialError, on_threads
+from quorumkit.streams import READ_BYTES
 from quorumkit.system import acquire, wait_for_sockets
 
 R = TypeVar("R")

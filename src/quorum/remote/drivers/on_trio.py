@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, TypeVar
 
 import trio
 
-from quorum.net.connection import READ_BYTES
 from quorum.remote.core.choice import Dial
 from quorum.remote.core.client import ClientCore, closed
 from quorum.remote.core.connection import ClientConnection
@@ -19,7 +17,7 @@ from quorumkit.addresses import Address
 from quorumkit.dialler import DialError, on_trio
 from quorumkit.dialler.on_trio import OpenStream
 from quorumkit.nursery import shielded_tasks
-from quorumkit.system import direct_socket
+from quorumkit.streams import receive_next, send_now
 from quorumkit.wakeup import Wakeup
 
 R = TypeVar("R")
@@ -33,7 +31,6 @@ class _Stream:
 
     def __init__(self, stream: trio.abc.Stream, connection: ClientConnection) -> None:
         self.stream, self.connection = stream, connection
-        self.socket = direct_socket(stream)
         self.unsent = bytearray()
         self.scope = trio.CancelScope()
 
@@ -114,13 +111,9 @@ class TrioDriver(ClientDriver):
             stream.scope.cancel()
 
     def _transmit(self, connection: ClientConnection, data: bytes) -> None:
-        stream, sent = self._streams[connection], 0
-        # Try to write at once, which saves starting a task.
-        if stream.socket is not None and not connection.is_full:
-            with suppress(OSError):  # `_send_rest` then meets the same error, or waits for room
-                sent = os.write(stream.socket.fileno(), data)
-        if sent < len(data):
-            stream.unsent += data[sent:]
+        stream = self._streams[connection]
+        if rest := (data if connection.is_full else send_now(stream.stream, data)):
+            stream.unsent += rest
             if not connection.is_full:
                 connection.is_full = True
                 self._senders += 1
@@ -159,8 +152,6 @@ class TrioDriver(ClientDriver):
             with stream.scope:
                 while True:
                     self._advance()
-                    if stream.socket is not None:  # this saves a read that would find nothing
-                        await trio.lowlevel.wait_readable(stream.socket.fileno())
                     data = await _receive(stream.stream)
                     self._core.received(stream.connection, data, self._now())
 
@@ -168,8 +159,8 @@ class TrioDriver(ClientDriver):
 async def _receive(stream: trio.abc.Stream) -> bytes:
     """Return the next bytes; none if the stream has ended or was reset."""
     try:
-        return bytes(await stream.receive_some(READ_BYTES))
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+        return await receive_next(stream)
+    except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
         return b""
 
 
