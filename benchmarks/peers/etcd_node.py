@@ -16,6 +16,7 @@ from itertools import cycle
 
 import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 
+from benchmarks.raft.application import Application
 from quorum.bench.cluster import free_ports
 from quorum.bench.load import node_parser, orders, run_load, say
 
@@ -37,13 +38,14 @@ def command_line(options: argparse.Namespace, port: int) -> list[str]:
 
 
 async def obey(name: str, port: int) -> None:
-    """Execute the orders `role`, `load` and `lread`."""
+    """Execute the orders `role`, `load` and `lread`, and those of `Application`."""
     keys, value = cycle([b"key-%04d" % number for number in range(1000)]), b""
     async with aetcd.Client("127.0.0.1", port) as client:
         requests = {
             "load": lambda: client.put(next(keys), value),
             "lread": lambda: client.get(next(keys)),
         }
+        application = Application(requests["load"])
         async for order in orders():
             if order["cmd"] == "role":
                 leader = None
@@ -54,9 +56,12 @@ async def obey(name: str, port: int) -> None:
                     leader=leader is not None and leader.name == name,
                     address=f"127.0.0.1:{port}",
                 )
-            else:
-                value = os.urandom(order["size"])
+                continue
+            value = os.urandom(order["size"])
+            if order["cmd"] in requests:
                 await run_load(requests[order["cmd"]], order)
+            else:
+                await application.obey(order)
 
 
 def main() -> None:

@@ -7,6 +7,9 @@ has one call in flight. The callers are in the leader's process, in a follower's
 their own that connects to the leader. In the rows of `client processes` each caller has a process,
 like the workers of a web server, and two are given each server. `propose` is the layer below `do`:
 bytes from trio to an empty state machine.
+
+Two rows have three workers with `serve_and_connect`, of which one calls and pauses in turn. Their
+rate leaves the pauses out. In `busy application`, the worker on the leader's machine computes.
 Only one cluster runs at a time, because an idle peer may use much CPU time.
 
 A peer is measured if it is installed: `pip install pysyncobj aetcd`, `etcd` on the PATH, and
@@ -65,7 +68,8 @@ COLUMNS = Columns(
     {"path": 24, "ours": 26, "peer": 9},
 )
 NOTES = {
-    "etcd": "etcd has its default settings, and the client aetcd for asyncio.",
+    "etcd": "etcd has its default settings, and the client aetcd for asyncio. In the rows with "
+    "pauses and with a busy application, the rate leaves the caller's pauses of 10 ms out.",
     "PySyncObj": "PySyncObj acknowledges writes without a sync, and has no linearizable reads. It "
     "is called from asyncio and keeps the same dict. Each row has the faster of two tuned "
     "settings, with and without batches.",
@@ -92,12 +96,14 @@ class Route:
     name: str
     ours: Side
     theirs: Sequence[Side]
+    is_busy: bool = False
+    """Whether the worker on the leader's machine computes meanwhile."""
 
     def callers(self, options: argparse.Namespace) -> list[int]:
         """Return the number of callers in each row of this route."""
         if self.ours.at == "clients":
             return [2 if options.quick else CLIENT_PROCESSES]
-        return list(options.callers)
+        return [1] if self.ours.order["cmd"] == "pause" else list(options.callers)
 
 
 def main(argv: list[str] | None = None) -> None:
@@ -118,7 +124,7 @@ def with_secret(route: Route, file: Path) -> Route:
     side, argv = route.ours, route.ours.program.argv
     closed = evolve(side.program, argv=("env", f"{FILE_VARIABLE}={file}", *argv))
     plain = evolve(side.program, name="no secret")
-    return Route(route.name, evolve(side, program=closed), [evolve(side, program=plain)])
+    return evolve(route, ours=evolve(side, program=closed), theirs=[evolve(side, program=plain)])
 
 
 def report(
@@ -164,7 +170,9 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     """Yield the routes in the order of the table."""
     write, read = ({"cmd": cmd, "size": len(store.VALUE)} for cmd in ("load", "lread"))
     put, get = ({"cmd": "load", "call": call} for call in (store.PUT, store.GET))
-    etcd, period = python_peer("etcd", "etcd_node.py"), "--period=0.001"
+    etcd = Program("etcd", (sys.executable, "-m", "benchmarks.peers.etcd_node"))
+    worker = Program("quorum", (sys.executable, "-m", "benchmarks.raft.worker"))
+    pause, period = {**write, "cmd": "pause"}, "--period=0.001"
 
     def pysyncobj(at: str, *flags: str) -> Side:
         return Side(
@@ -182,6 +190,9 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     yield route("do at a follower", ours("follower", put), *at_follower)
     yield route("do through connect", ours("client", put), Side(etcd, "leader", write))
     yield route("do, client processes", ours("clients", put), Side(etcd, "clients", write))
+    pausing = Side(worker, "follower", pause), Side(etcd, "client", pause)
+    yield route("do, with pauses", *pausing)
+    yield evolve(route("do, busy application", *pausing), is_busy=True)
     yield route("read at the leader", ours("leader", get))
     yield route("read at a follower", ours("follower", get))
     yield route("read through connect", ours("client", get), Side(etcd, "leader", read))
@@ -232,6 +243,8 @@ async def measure_side(
                 "secs": 0,
             }
             await cluster.measure("load", c=len(store.KEYS), **write)
+        if route.is_busy:
+            await cluster.leader.ask("handle", size=len(store.VALUE))
         run: Callable[..., Awaitable[dict[str, Any]]] = partial(cluster.measure, at=side.at)
         if side.at == "clients":
             run = cluster.measure_clients
