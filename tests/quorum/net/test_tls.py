@@ -231,7 +231,7 @@ async def test_a_caller_without_a_certificate_is_refused(nursery, issuer, caplog
     await raw.send_all(MAGIC)
     async with trio.SSLStream(raw, context, server_hostname="bob", https_compatible=True) as stream:
         with pytest.raises((ProtocolError, OSError)):
-            await greet(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")
+            await greet(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")  # type: ignore[arg-type]
     await wait_until(lambda: "bob closes" in caplog.text)
     assert [] == mailbox.events
 
