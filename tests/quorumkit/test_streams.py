@@ -29,6 +29,7 @@ async def ends() -> AsyncIterator[Ends]:
 
 
 async def test_a_small_message_is_sent_at_once_and_encrypted(ends: Ends) -> None:
+    """No task is needed, and a reader may take a record in parts."""
     client, server = ends
     assert not send_now(client, b"the order of Ann")
     assert b"order" not in await server.raw.socket.recv(1000, trio.socket.MSG_PEEK)
@@ -37,6 +38,7 @@ async def test_a_small_message_is_sent_at_once_and_encrypted(ends: Ends) -> None
 
 
 async def test_the_rest_of_a_large_message_arrives_before_the_next_one(ends: Ends) -> None:
+    """The rest is encrypted already, so it goes to the raw stream."""
     client, server = ends
     large = Random(1).randbytes(4 << 20)
     rest = send_now(client, large)
@@ -53,6 +55,7 @@ async def test_the_rest_of_a_large_message_arrives_before_the_next_one(ends: End
 
 
 async def test_a_lost_record_breaks_the_stream_and_later_sends_raise_nothing(ends: Ends) -> None:
+    """Only the reader reports the error, because senders cannot handle one."""
     client, server = ends
     encrypt_for(client, b"lost")
     send_now(client, b"next")
@@ -62,6 +65,7 @@ async def test_a_lost_record_breaks_the_stream_and_later_sends_raise_nothing(end
 
 
 async def test_a_cancelled_read_keeps_the_beginning_of_a_record(ends: Ends) -> None:
+    """A timeout does not break the stream."""
     client, server = ends
     record = encrypt_for(client, b"whole")
     await client.raw.send_all(record[:10])
@@ -72,6 +76,7 @@ async def test_a_cancelled_read_keeps_the_beginning_of_a_record(ends: Ends) -> N
 
 
 async def test_the_other_end_may_use_the_stream_of_trio_as_release_0_4_does() -> None:
+    """Servers of both releases talk to each other during an upgrade."""
     contexts = secret_contexts(new_secret())
     left, right = map(trio.SocketStream, trio.socket.socketpair())
     old = trio.SSLStream(left, contexts.client_context(), https_compatible=True)
