@@ -82,12 +82,11 @@ class Config:
             election, so that others are preferred. This may differ between the servers.
         campaign_at_start: a server asks for pre-votes as soon as it starts, so that a cluster that
             restarts does not wait for an election timeout. Servers that have a leader refuse.
-            It excludes `lease_drift`.
-        lease_drift: enables reads under a lease (thesis, 6.4.1), which need no messages. The value
-            is the largest difference between the speeds of two servers' clocks, as a fraction; 0.1
-            is generous. None disables leases. Reads are linearizable only while this bound holds:
-            do not suspend the machines, because their clocks stand still then. A server that was
-            restarted grants no vote for an election timeout.
+        read_lease: after `read_barrier(lease=True)`, further such reads at that server need no
+            messages for this time; 0.1 suits one data centre. Commits wait for that server
+            meanwhile, and a new leader waits a quarter longer than this. If a machine's clock
+            stands still, its reads can be stale for this time afterwards. The cluster uses the
+            shortest value of all its members, so 0 or None at one server disables leases.
         forward: a follower forwards commands to the leader instead of refusing them with
             `NotLeader`. This is simpler for callers, but a lost message makes the outcome of their
             commands `Indeterminate`. `open_replica` always enables it.
@@ -120,7 +119,7 @@ class Config:
     election_timeout: float = 0.5
     priority: float = 1.0
     campaign_at_start: bool = False
-    lease_drift: float | None = None
+    read_lease: float | None = None
     forward: bool = False
     disk_grace: float = 2.0
     commit_delay: float = 0.005
@@ -143,12 +142,8 @@ class Config:
             )
         if not 0 < self.priority <= 1:
             raise ConfigError(f"priority is {self.priority}, must be above 0 and at most 1")
-        if self.lease_drift is not None and self.lease_drift < 0:
-            raise ConfigError(f"lease_drift is {self.lease_drift}, must not be negative")
-        if self.lease_drift is not None and not self.tuning.check_quorum:
-            raise ConfigError("lease_drift needs check_quorum")
-        if self.campaign_at_start and self.lease_drift is not None:
-            raise ConfigError("campaign_at_start excludes lease_drift: choose one of them")
+        if self.read_lease is not None and self.read_lease < 0:
+            raise ConfigError(f"read_lease is {self.read_lease} s, must not be negative")
         if self.campaign_at_start and not self.tuning.pre_vote:
             raise ConfigError("campaign_at_start needs pre_vote")
         if self.commit_delay < 0:

@@ -47,12 +47,10 @@ def on_peer_stopped(state: State, peer: NodeId) -> None:
     """Start an election early if the leader's process has ended.
 
     The other voters notice it too, so they campaign in turn, one heartbeat apart. If the hint is
-    wrong, voters in contact with the leader refuse, and PreVote changes nothing. With leases the
-    hint is ignored, because the leader relies on followers to reject candidates for an election
-    timeout.
+    wrong, voters in contact with the leader refuse, and PreVote changes nothing.
     """
     config = state.config
-    if peer == state.leader and config.tuning.pre_vote and config.lease_drift is None:
+    if peer == state.leader and config.tuning.pre_vote:
         state.heard = float("-inf")
         turn = 1 + sum(peer != voter < state.id for voter in state.log.members.voters)
         soon = state.now + turn * config.heartbeat / config.priority
@@ -117,15 +115,14 @@ def on_request_vote(
         return
     # "If a server receives a RequestVote within the minimum election timeout of hearing from a
     # current leader, it does not update its term or grant its vote" (§6). That leader may lead an
-    # older term than ours, if we learned the newer one from a third server; its lease still relies
-    # on our promise not to vote.
-    promised = state.config.tuning.check_quorum and not request.disrupt and _has_leader(state)
+    # older term than ours, if we learned the newer one from a third server.
+    is_sticky = state.config.tuning.check_quorum and not request.disrupt and _has_leader(state)
     if request.term > state.term:
-        if promised:
+        if is_sticky:
             return
         become_follower(state, request.term, None, f"{sender} campaigns in term {request.term}")
     is_repeated = (state.vote, state.vote_server_id) == (sender, server_id)
-    may_vote = is_repeated or (state.vote is None and not promised)
+    may_vote = is_repeated or (state.vote is None and not is_sticky)
     granted = (
         request.term == state.term
         and up_to_date

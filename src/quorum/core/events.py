@@ -110,7 +110,7 @@ class ReadRequested:
 
     tag: Tag
     lease: bool = False
-    """If True, a valid lease replaces the round of heartbeats (`Config.lease_drift`)."""
+    """If True, the read uses this server's lease, or asks for one (`Config.read_lease`)."""
     max_age: float = 0.0
     """The accepted staleness in seconds; 0 requests a linearizable read."""
 

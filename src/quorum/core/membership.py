@@ -14,6 +14,7 @@ whose majorities do not overlap.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
+from sys import float_info
 from typing import TypeAlias
 
 from attrs import evolve
@@ -81,11 +82,11 @@ def _can_count_majority(state: State, voters: tuple[NodeId, ...], *, grace: bool
 
 
 def _largest_size(members: Members) -> int:
-    """Return the bytes to which a configuration can grow by server IDs and promotions."""
+    """Return the bytes to which a configuration can grow by server IDs, promotions and a lease."""
     names, longest = members.everyone, "0" * ID_LENGTH_MAX
     ids = [(name, longest) for name in names]
     grown = evolve(members, voters=names, outgoing=names, cluster_id=longest, server_ids=ids)
-    return len(grown.to_bytes())
+    return len(evolve(grown, read_lease=float_info.max).to_bytes())
 
 
 def _towards(old: Members, new: Members) -> Members:
@@ -119,7 +120,7 @@ def append_members(state: State, members: Members) -> Index:
                 ids.setdefault(name, peer.server_id)
     voters = {*members.voters, *members.outgoing}
     named = evolve(members, cluster_id=current.cluster_id, server_ids=_of(voters, ids.items()))
-    return append_configuration(state, named)
+    return append_configuration(state, evolve(named, read_lease=current.read_lease))
 
 
 def append_configuration(state: State, members: Members) -> Index:

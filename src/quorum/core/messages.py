@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
+from math import inf
 from typing import TypeAlias, final
 
 import attrs
@@ -194,9 +195,9 @@ class Members:
     once they have caught up, and in the same change the voters that they are `replacing` leave.
     Names are sorted, so equal configurations are equal.
 
-    The leader fills in `cluster_id` and `server_ids` (see `extensions.identity`). Leave them out
-    when you ask for a change of members. They do not count when configurations are compared, so you
-    can compare the active one with the one that you asked for.
+    The leader fills in `cluster_id`, `server_ids` (see `extensions.identity`) and `read_lease`.
+    Leave them out when you ask for a change of members. They do not count when configurations are
+    compared, so you can compare the active one with the one that you asked for.
 
     A name that is empty, or appears twice in one list, raises `ValueError`.
     """
@@ -213,6 +214,8 @@ class Members:
     """The data directory of each voter. Only its votes and acknowledgements count."""
     replacing: tuple[tuple[NodeId, NodeId], ...] = field(default=(), converter=_sorted_pairs)
     """Pairs of a joining learner and the voter whose place it will take."""
+    read_lease: float = field(default=0.0, eq=False)
+    """The length of read leases in seconds; 0 if the cluster has none (see `lease`)."""
 
     @property
     def joint(self) -> bool:
@@ -247,7 +250,7 @@ class Members:
 
     def to_bytes(self) -> bytes:
         """Return the payload of a `Kind.MEMBERS` entry, which is canonical JSON."""
-        fields = {
+        fields: dict[str, object] = {
             "addresses": self.addresses,
             "cluster_id": self.cluster_id,
             "joining": self.joining,
@@ -257,13 +260,15 @@ class Members:
             "server_ids": self.server_ids,
             "voters": self.voters,
         }
+        if self.read_lease:  # 0.4 refuses this field, so it cannot lead a cluster that has leases
+            fields["read_lease"] = self.read_lease
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def from_bytes(cls, payload: bytes) -> Members:
         """Read what `to_bytes` wrote; raise ValueError on anything else."""
         fields = json.loads(payload)
-        if not isinstance(fields, dict) or fields.keys() != _MEMBERS_FIELDS:
+        if not isinstance(fields, dict) or fields.keys() - {"read_lease"} != _MEMBERS_FIELDS:
             raise ValueError(f"a configuration has the fields {sorted(_MEMBERS_FIELDS)}")
         for name in ("voters", "outgoing", "learners", "joining"):
             if not _are_strings(fields[name]):
@@ -275,10 +280,13 @@ class Members:
                 raise ValueError(f"{name} is a list of pairs of strings")
         if not _are_strings([fields["cluster_id"]]):
             raise ValueError("cluster_id is a string")
+        length = fields.get("read_lease", 0.0)
+        if not (isinstance(length, float) and 0 <= length < inf):
+            raise ValueError("read_lease is a number of seconds")
         return cls(**fields)
 
 
-_MEMBERS_FIELDS = {attribute.name for attribute in attrs.fields(Members)}
+_MEMBERS_FIELDS = {attribute.name for attribute in attrs.fields(Members)} - {"read_lease"}
 
 
 def _are_strings(value: object) -> bool:
@@ -358,8 +366,6 @@ class AppendEntries:
     """The leader's heartbeat round in its term, echoed in the reply. A reply is ignored for
     reads that began after its round, and for a peer that was added after it."""
     entries: Entries
-    sent: float = 0.0
-    """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
     time: int = 0
     """When the leader sent it, in milliseconds of cluster time (see `extensions.clock`)."""
 
@@ -379,8 +385,8 @@ class AppendReply:
     """When refused: the follower's term at `hint_index` (0 if it does not know)."""
     version: int = 1
     """The highest version of commands that the follower's machine understands, or `NO_VERSION`."""
-    promise: float = float("-inf")
-    """The time, by the leader's clock, until which the follower votes for no other server."""
+    read_lease: float = 0.0
+    """The `Config.read_lease` of the follower; 0 if it wants no leases (see `lease`)."""
     release: int = 0
     """The `StateMachine.release` of the follower."""
 
@@ -430,6 +436,7 @@ class ReadIndex:
     term: Term
     context: int
     """A request ID that the follower never reuses; the reply echoes it."""
+    wants_lease: bool = False
 
 
 @frozen
@@ -439,6 +446,8 @@ class ReadIndexReply:
     term: Term
     context: int
     index: Index | None
+    lease: float = 0.0
+    """The length of the lease that the follower holds from the time of its request; 0: none."""
 
 
 @frozen

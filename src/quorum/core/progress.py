@@ -47,8 +47,8 @@ class Progress:
     mode: Mode = Mode.PROBE
     acked: int = 0
     """The newest round that the peer has answered."""
-    promise: float = float("-inf")
-    """The time, by our clock, until which the peer votes for no other server (see `lease`)."""
+    read_lease: float | None = None
+    """The `Config.read_lease` that the peer has reported; None until it has (see `lease`)."""
     told: int = 0
     """The newest round in which anything was sent to the peer."""
     commit: Index = 0

@@ -13,7 +13,7 @@ Reading order:
 1. The paper: `state` (Figure 2's box), `messages` (its RPCs), `roles` (Figure 4), `election` (§5.2,
    §5.4.1), `replication` (§5.3, §5.4.2), `membership` (§6) and `snapshots` (§7). They use `log`,
    `progress` and `majority`.
-2. The thesis: `transfer` (3.10), `forwarding` (6.2), `reads` (6.4) and `lease` (6.4.1).
+2. The thesis: `transfer` (3.10), `forwarding` (6.2) and `reads` (6.4), on which `lease` builds.
 3. The contract with a driver: `events`, `effects`, and `durability`, which holds messages until the
    disk has synced.
 4. Our own additions, in `extensions`. The rules above can be read without them.
@@ -26,7 +26,16 @@ from math import inf
 from typing import TYPE_CHECKING, assert_never, get_args
 
 from quorum.config import Config
-from quorum.core import election, forwarding, membership, reads, replication, snapshots, transfer
+from quorum.core import (
+    election,
+    forwarding,
+    lease,
+    membership,
+    reads,
+    replication,
+    snapshots,
+    transfer,
+)
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
 from quorum.core.events import (
@@ -158,9 +167,6 @@ class Raft:
         )
         comparison.start(state, code, difference)
         state.comparison.agreed_before_start = agreed
-        if config.lease_drift is not None:
-            # This server may have promised a leader before the restart not to vote (see `lease`).
-            state.heard = now
         if applied:
             state.unsnapshotted_bytes = log.size(log.mark.index + 1, applied + 1)
         elif log.mark.index:
@@ -205,6 +211,8 @@ class Raft:
         if state.is_leader:
             beat, notice = state.heartbeat_deadline, state.commit_notice
             deadline = min(notice, beat)
+            if state.holders:
+                deadline = min(deadline, *state.holders.values())
         elif not state.asked and not state.forwarded:
             deadline = state.election_deadline
         else:
@@ -236,9 +244,11 @@ class Raft:
         return self._state.log.mark_at(index)
 
     def leased_index(self) -> tuple[Index, float]:
-        """See `quorum.core.reads.leased_index`. An outvoted server has no lease."""
-        index, until = reads.leased_index(self._state)
-        return index, -inf if self._state.outvoted else until
+        """Return the commit index, and until when the machine can be read without a barrier.
+
+        Each step can withdraw the result, so replace it before you perform that step's effects.
+        """
+        return self._state.commit, lease.readable_until(self._state)
 
     def _handle(self, event: Event) -> None:
         """Dispatch the events of every round. Comparing types is much faster than `match`."""
@@ -421,6 +431,8 @@ class Raft:
         state = self._state
         if state.stalled:
             withdraw(state)
+        if state.holders:
+            lease.expire(state)
         if not state.is_leader:
             if state.asked or state.forwarded:
                 reads.expire_asked(state)
@@ -434,6 +446,7 @@ class Raft:
                 clock.stamp_if_idle(state)
                 comparison.exchange_if_due(state)
                 redundancy.review_if_due(state)
+                lease.update_length(state)
             for peer in state.peers.values():
                 # A probe that is still unanswered at a heartbeat may be lost, so allow another one.
                 peer.paused = peer.paused and peer.mode is not Mode.PROBE

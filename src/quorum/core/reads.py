@@ -11,17 +11,17 @@
 
 A follower asks the leader for steps 1 to 3 and does step 4 itself. If the leader and that follower
 are a majority, as they are among three voters, the request itself replaces the round of step 3.
-`request_proves_term` has the argument.
+`request_proves_term` has the argument. A server that holds a `lease` needs only steps 2 and 4.
 """
 
 from __future__ import annotations
 
 from collections import deque
 
+from quorum.core import lease
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import ReadRequested, Tag
-from quorum.core.lease import confirmed_round, holds_lease, lease_end
-from quorum.core.majority import won
+from quorum.core.majority import reached, won
 from quorum.core.messages import Index, NodeId, ReadIndex, ReadIndexReply, ServerId
 from quorum.core.state import Asked, Read, State
 
@@ -37,27 +37,16 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
         answer(state)
     elif state.leader is None:
         state.refuse(event.tag, Refusal.NOT_LEADER)
+    elif event.lease and state.now < lease.lease_end(state):
+        state.waiting_reads.append((state.commit, (event.tag,)))
+        answer(state)
     elif state.is_leader:
-        if event.lease and holds_lease(state):
-            state.waiting_reads.append((state.commit, (event.tag,)))
-            answer(state)
-        else:
-            begin(state, event.tag)
+        begin(state, event.tag)
     else:
-        _ask(state, state.leader, event.tag)
+        _ask(state, state.leader, event)
 
 
-def leased_index(state: State) -> tuple[Index, float]:
-    """Return the read index under the lease, and the time until which it is valid.
-
-    A valid lease replaces steps 1 and 3. The result must not be used after the next call of
-    `Raft.step`, which may raise the commit index or end the lease.
-    """
-    is_ready = state.leader == state.id and state.applied >= state.commit
-    return state.commit, lease_end(state) if is_ready else float("-inf")
-
-
-def begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
+def begin(state: State, asker: Tag | tuple[NodeId, int], lease_for: ServerId | None = None) -> None:
     """Do steps 1 and 2 on the leader. The next round does step 3."""
     if state.commit < state.term_start:
         state.early_reads.append(asker)
@@ -65,7 +54,7 @@ def begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
     round_ = state.round + 1
     if isinstance(asker, tuple):
         peer, context = asker
-        state.reads.append(Read(state.commit, round_, state.now, (), peer, context))
+        state.reads.append(Read(state.commit, round_, state.now, (), peer, context, lease_for))
         state.note_awaited(peer, state.commit)
         return
     newest = state.reads[-1] if state.reads else None
@@ -75,30 +64,40 @@ def begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
         state.reads.append(Read(state.commit, round_, state.now, (asker,)))
 
 
-def _ask(state: State, leader: NodeId, tag: Tag) -> None:
+def _ask(state: State, leader: NodeId, read: ReadRequested) -> None:
     """Request a read index from the leader. All reads of one step share the request."""
+    tag, wants_lease = read.tag, read.lease and state.log.members.read_lease > 0
     newest = state.asked.get(state.context)
     if (
         newest is not None
         and state.mail
-        and state.mail[-1][0].message == ReadIndex(state.term, state.context)
+        and state.mail[-1][0].message == ReadIndex(state.term, state.context, wants_lease)
     ):
         newest.tags = (*newest.tags, tag)
         return
     context, deadline = state.new_context(), state.now + state.config.election_timeout
     state.asked[context] = Asked((tag,), state.now, deadline)
-    state.send(leader, ReadIndex(state.term, context))
+    state.send(leader, ReadIndex(state.term, context, wants_lease))
 
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex, server_id: ServerId) -> None:
     """Handle a follower's request for a read index. The request is of our own term."""
+    lease_for = server_id if message.wants_lease else None
     if not state.is_leader:
         state.send(sender, ReadIndexReply(state.term, message.context, None))
     elif state.commit >= state.term_start and request_proves_term(state, sender, server_id):
-        state.send(sender, ReadIndexReply(state.term, message.context, state.commit))
+        _reply(state, sender, message.context, state.commit, lease_for)
         state.note_awaited(sender, state.commit)  # no round will tell the follower of this commit
     else:
-        begin(state, (sender, message.context))
+        begin(state, (sender, message.context), lease_for)
+
+
+def _reply(
+    state: State, to: NodeId, context: int, index: Index, lease_for: ServerId | None
+) -> None:
+    """Send a follower the index of its confirmed read, and a lease if it wants and may have one."""
+    length = 0.0 if lease_for is None else lease.grant(state, to, lease_for)
+    state.send(to, ReadIndexReply(state.term, context, index, length))
 
 
 def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bool:
@@ -121,11 +120,11 @@ def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bo
       leader while it is being removed, nor a voter that has lost its disk, and with it the memory
       of its vote (`identity`, rule 2).
     - **Transfers** of leadership need no exception. The successor needs the votes of a majority,
-      like any other candidate, and unlike a lease this argument uses no clock and no promise.
+      like any other candidate, and this argument uses no clock.
     - **Delayed and duplicated requests** prove less about the present, but enough for their own
       reads. A follower never adds a read to a request that it has sent, and never reuses a request
       ID, so a reply reaches only reads that began before the request left. For the same reason the
-      request confirms no other read, renews no lease, and does not count for CheckQuorum.
+      request confirms no other read, and does not count for CheckQuorum.
     - **Requests of an older term** never come here: `Raft` refuses them.
     """
     peer = state.peers.get(sender)
@@ -143,6 +142,7 @@ def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:
             state.refuse(tag, Refusal.NOT_LEADER)
     else:
         state.fresh = max(state.fresh, (asked.begun, reply.index))
+        lease.take(state, asked.begun, reply.lease)
         state.waiting_reads.append((reply.index, asked.tags))
         answer(state)
 
@@ -162,11 +162,22 @@ def confirm(state: State) -> None:
         read = state.reads.popleft()
         if (read.begun, read.index) > state.fresh:
             state.fresh = read.begun, read.index
+        if state.log.members.read_lease:
+            lease.take(state, read.begun, lease.grantable_length(state))
         if read.asker is None:
             state.waiting_reads.append((read.index, read.tags))
         else:
-            state.send(read.asker, ReadIndexReply(state.term, read.context, read.index))
+            _reply(state, read.asker, read.context, read.index, read.lease_for)
     answer(state)
+
+
+def confirmed_round(state: State) -> int:
+    """Return the newest round that a majority has answered; -1: none. The leader counts itself."""
+    acked = {state.id: state.round}
+    for name, peer in state.peers.items():
+        if peer.counts:
+            acked[name] = peer.acked
+    return reached(state.log.members, acked, -1)
 
 
 def answer(state: State) -> None:

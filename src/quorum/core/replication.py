@@ -17,7 +17,6 @@ from quorum.core import forwarding, lease, membership
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
 from quorum.core.extensions import clock, identity, repair
-from quorum.core.majority import reached
 from quorum.core.messages import (
     NO_VERSION,
     AppendEntries,
@@ -77,8 +76,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         hint = log.last_within(message.previous_index - 1, message.previous_term)
         hint = max(hint, state.commit)  # committed entries match the leader's for certain
         term = log.term_at(hint)
-        promise = lease.promise(state, message)
-        state.send(sender, state.reply(message.round, None, hint, term or 0, promise=promise))
+        state.send(sender, state.reply(message.round, None, hint, term or 0))
         return
     agreed = log.agreement(entries)
     if agreed < entries.last:
@@ -101,8 +99,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         # Otherwise a slow disk would make this follower look dead to the leader.
         match = state.gate.durable
     late = match > state.gate.durable
-    reply = state.reply(message.round, match, promise=lease.promise(state, message))
-    state.acknowledge(sender, reply, durable=late)
+    state.acknowledge(sender, state.reply(message.round, match), durable=late)
 
 
 def follow(state: State, leader: NodeId) -> None:
@@ -155,9 +152,7 @@ def on_append_reply(
         peer.state_needed_at = 0
     if reply.round > peer.acked:
         peer.acked = reply.round
-    # No valid promise lasts longer than an election timeout from now.
-    if reply.promise > peer.promise:
-        peer.promise = min(reply.promise, state.now + state.config.election_timeout)
+    peer.read_lease = reply.read_lease
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):
@@ -187,11 +182,9 @@ def advance_commit(state: State) -> None:
     log[N].term == currentTerm: set commitIndex = N." Our own log counts as far as it is durable.
     Terms never fall along a log, so the entries of our own term are those from `term_start` on.
     """
-    matches = {state.id: state.gate.durable}
-    for name, peer in state.peers.items():
-        if peer.counts:
-            matches[name] = peer.match
-    index = reached(state.log.members, matches, 0)
+    index = state.replicated()
+    if state.holders:
+        index = lease.committable(state, index)
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
         state.commit = index
@@ -283,9 +276,7 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
 
 def _append_entries(state: State, previous_term: Term, run: Entries) -> AppendEntries:
     previous, time = run.first - 1, state.stamp()
-    return AppendEntries(
-        state.term, previous, previous_term, state.commit, state.round, run, state.now, time
-    )
+    return AppendEntries(state.term, previous, previous_term, state.commit, state.round, run, time)
 
 
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:

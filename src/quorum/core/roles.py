@@ -8,7 +8,7 @@ state for it.
 
 from __future__ import annotations
 
-from quorum.core import forwarding, membership, reads
+from quorum.core import forwarding, lease, membership, reads
 from quorum.core.effects import Refusal, Role
 from quorum.core.extensions import clock
 from quorum.core.extensions.thrift import Thrift
@@ -47,6 +47,7 @@ def _step_down(state: State) -> None:
     reads.refuse_all(state)
     state.founding = False
     state.peers = {}
+    state.holders = {}
     state.thrift = Thrift()
     state.seen_forwards.clear()
     state.beat = False
@@ -67,7 +68,7 @@ def become_leader(state: State) -> None:
     state.because = "elected"
     state.votes = {}
     state.term_start = state.log.last_index + 1
-    state.timeout_now_sent = False
+    lease.await_older_leases(state)
     clock.start(state)
     state.uncommitted_bytes = state.log.size(
         max(state.commit + 1, state.log.first), state.log.last_index + 1

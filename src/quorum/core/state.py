@@ -19,6 +19,7 @@ from quorum.core.events import Tag
 from quorum.core.extensions.backlog import Backlog
 from quorum.core.extensions.thrift import Thrift
 from quorum.core.log import Log
+from quorum.core.majority import reached
 from quorum.core.messages import (
     ANONYMOUS,
     NO_VERSION,
@@ -62,6 +63,8 @@ class Read:
     """The tags of the local callers; empty if a follower has asked for the read index."""
     asker: NodeId | None = None
     context: int = 0
+    lease_for: ServerId | None = None
+    """The server ID of that follower, if it has asked for a lease."""
 
 
 @define
@@ -230,8 +233,6 @@ class State:
     round: int = 0
     """The number of the heartbeat round. Replies echo the number, so the leader knows that a reply
     was sent after that round began."""
-    timeout_now_sent: bool = False
-    """True if this leader has sent TimeoutNow in its term (see `lease`)."""
     heartbeat_deadline: float = float("inf")
     commit_notice: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
@@ -285,6 +286,12 @@ class State:
     fresh: tuple[float, Index] = (float("-inf"), 0)
     """The time and index of the newest confirmed read, for reads that accept stale state."""
 
+    # Read leases (see `lease`)
+    lease: tuple[Term, float] = (0, float("-inf"))
+    """The term and the end of our own lease."""
+    holders: dict[tuple[NodeId, ServerId], float] = field(factory=dict)
+    """Leader: the other servers that may hold a lease, and the time by which each has ended."""
+
     # Forwarded proposals
     forwarded: dict[int, Asked] = field(factory=dict)
     """Follower: the `Forward` requests that the leader has not answered, by request ID."""
@@ -325,18 +332,12 @@ class State:
         self.mail.append((Send(to, message), durable))
 
     def reply(
-        self,
-        round: int,
-        match: Index | None,
-        hint: Index = 0,
-        hint_term: Term = 0,
-        *,
-        promise: float = float("-inf"),
+        self, round: int, match: Index | None, hint: Index = 0, hint_term: Term = 0
     ) -> AppendReply:
         """Return an `AppendReply` with this server's term and version."""
         version = NO_VERSION if self.needs_state else self.machine_version
-        release = self.machine_release
-        return AppendReply(self.term, round, match, hint, hint_term, version, promise, release)
+        read_lease, release = self.config.read_lease or 0.0, self.machine_release
+        return AppendReply(self.term, round, match, hint, hint_term, version, read_lease, release)
 
     def acknowledge(self, to: NodeId, reply: AppendReply, *, durable: bool) -> None:
         """Send the leader an `AppendReply`.
@@ -377,6 +378,14 @@ class State:
         self.round += 1
         self.thrift.begin_round(self, to_all=to_all)
         return self.recipients
+
+    def replicated(self) -> Index:
+        """Return the last entry that a majority has on its disks. Leaders only."""
+        matches = {self.id: self.gate.durable}
+        for name, peer in self.peers.items():
+            if peer.counts:
+                matches[name] = peer.match
+        return reached(self.log.members, matches, 0)
 
     def note_awaited(self, follower: NodeId, index: Index) -> None:
         """Record that a caller at a follower waits for the commit of this entry. Leaders only."""

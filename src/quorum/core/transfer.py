@@ -40,7 +40,7 @@ def pursue(state: State, transfer: Transfer) -> None:
         state.transfer = None
         state.refuse(transfer.tag, Refusal.NO_TAKEOVER if transfer.sent else Refusal.UNFIT)
     elif not transfer.sent and is_ready(state, transfer):
-        transfer.sent = state.timeout_now_sent = True
+        transfer.sent = True
         transfer.deadline = state.now + state.config.election_timeout
         state.send(transfer.to, TimeoutNow(state.term))
 

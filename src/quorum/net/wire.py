@@ -23,7 +23,7 @@ import struct
 from collections.abc import Callable
 from enum import IntEnum
 from itertools import accumulate, pairwise, starmap
-from math import isfinite, isnan
+from math import inf
 from typing import assert_never
 
 from attrs import astuple, frozen
@@ -136,11 +136,13 @@ _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
 _DIGESTS = 13
+_LEASE_REQUEST, _LEASE_GRANT = 14, 15
+"""A `ReadIndex` and its reply with a lease. They are sent only when no member runs 0.4."""
 _HELLO, _CHUNK = 0x40, 0x41
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
-_APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQdQ")
+_APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQ8xQ")  # only 0.4 uses the skipped bytes
 _APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQIdQ")
 _CONFIRM_BODY = struct.Struct("<BBQQ")
 _REQUEST_VOTE_BODY = struct.Struct("<BBQQQBB")
@@ -149,6 +151,7 @@ _INSTALL_SNAPSHOT_BODY = struct.Struct("<BBQQ")
 _TIMEOUT_NOW_BODY = struct.Struct("<BBQ")
 _READ_INDEX_BODY = struct.Struct("<BBQQ")
 _READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQ")
+_LEASE_GRANT_BODY = struct.Struct("<BBQQQd")
 _FORWARD_BODY = struct.Struct("<BBQQBBQ")
 _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
 _DIGESTS_BODY = struct.Struct("<BBQHB")
@@ -193,13 +196,13 @@ def _encode(message: Message) -> bytes:
     if type(message) is AppendEntries:
         return _APPEND_ENTRIES_BODY.pack(
             VERSION, _APPEND_ENTRIES, message.term, message.previous_index, message.previous_term,
-            message.commit, message.round, message.sent, message.time,
+            message.commit, message.round, message.time,
         ) + pack(message.entries)  # fmt: skip
     if type(message) is AppendReply:
         return _APPEND_REPLY_BODY.pack(
             VERSION, _APPEND_REPLY, message.term, message.round, message.match is not None,
             message.match or 0, message.hint_index, message.hint_term, message.version,
-            message.promise, message.release,
+            -(message.read_lease or inf), message.release,
         )  # fmt: skip
     match message:
         case RequestVote(term, index, last_term, pre_vote, disrupt):
@@ -213,8 +216,11 @@ def _encode(message: Message) -> bytes:
             return head + pack_mark(mark)
         case TimeoutNow(term):
             return _TIMEOUT_NOW_BODY.pack(VERSION, _TIMEOUT_NOW, term)
-        case ReadIndex(term, context):
-            return _READ_INDEX_BODY.pack(VERSION, _READ_INDEX, term, context)
+        case ReadIndex(term, context, wants_lease):
+            type_ = _LEASE_REQUEST if wants_lease else _READ_INDEX
+            return _READ_INDEX_BODY.pack(VERSION, type_, term, context)
+        case ReadIndexReply(term, context, index, lease) if lease:
+            return _LEASE_GRANT_BODY.pack(VERSION, _LEASE_GRANT, term, context, index, lease)
         case ReadIndexReply(term, context, index):
             optional = (index is not None, index or 0)
             return _READ_INDEX_REPLY_BODY.pack(VERSION, _READ_INDEX_REPLY, term, context, *optional)
@@ -245,9 +251,7 @@ def _pack_row(row: ServerDigests) -> bytes:
 
 def _read_append_entries(data: bytes) -> AppendEntries:
     numbers = _APPEND_ENTRIES_BODY.unpack_from(data)
-    _, _, term, previous_index, previous_term, commit, round_, sent, time = numbers
-    if not isfinite(sent):
-        raise ValueError(f"{sent} is not a time")
+    _, _, term, previous_index, previous_term, commit, round_, time = numbers
     entries = unpack(data[_APPEND_ENTRIES_BODY.size :])
     terms = [previous_term, *entries.terms, term]
     if entries.first != previous_index + 1 or terms != sorted(terms):
@@ -256,16 +260,17 @@ def _read_append_entries(data: bytes) -> AppendEntries:
         for kind, payload in zip(entries.kinds, entries.payloads, strict=True):
             if kind in _READ_CHANGE:
                 _READ_CHANGE[kind](payload)
-    return AppendEntries(term, previous_index, previous_term, commit, round_, entries, sent, time)
+    return AppendEntries(term, previous_index, previous_term, commit, round_, entries, time)
 
 
 def _read_append_reply(data: bytes) -> AppendReply:
     numbers = _APPEND_REPLY_BODY.unpack(data)
-    _, _, term, round_, known, index, hint_index, hint_term, version, promise, release = numbers
-    if isnan(promise):
-        raise ValueError("a lease promise must be finite or absent")
+    _, _, term, round_, known, index, hint_index, hint_term, version, negated, release = numbers
+    # In this place 0.4 has the end of a promise not to vote: a positive time, or minus infinity.
+    # The length is negated, so that neither release mistakes the other's number for its own.
+    read_lease = -negated if -inf < negated < 0 else 0.0
     match = _optional(known, index)
-    return AppendReply(term, round_, match, hint_index, hint_term, version, promise, release)
+    return AppendReply(term, round_, match, hint_index, hint_term, version, read_lease, release)
 
 
 def _read_confirm_leader(data: bytes) -> ConfirmLeader:
@@ -298,12 +303,20 @@ def _read_timeout_now(data: bytes) -> TimeoutNow:
 
 
 def _read_read_index(data: bytes) -> ReadIndex:
-    return ReadIndex(*_READ_INDEX_BODY.unpack(data)[2:])
+    _, type_, term, context = _READ_INDEX_BODY.unpack(data)
+    return ReadIndex(term, context, wants_lease=type_ == _LEASE_REQUEST)
 
 
 def _read_read_index_reply(data: bytes) -> ReadIndexReply:
     _, _, term, context, known, index = _READ_INDEX_REPLY_BODY.unpack(data)
     return ReadIndexReply(term, context, _optional(known, index))
+
+
+def _read_lease_grant(data: bytes) -> ReadIndexReply:
+    _, _, term, context, index, lease = _LEASE_GRANT_BODY.unpack(data)
+    if not 0 < lease < inf:
+        raise ValueError(f"{lease} is not the length of a lease")
+    return ReadIndexReply(term, context, index, lease)
 
 
 _READ_CHANGE: dict[int, Callable[[bytes], object]] = {
@@ -372,6 +385,8 @@ _READERS: dict[int, Callable[[bytes], Message]] = {
     _FORWARD: _read_forward,
     _FORWARD_REPLY: _read_forward_reply,
     _DIGESTS: _read_digests,
+    _LEASE_REQUEST: _read_read_index,
+    _LEASE_GRANT: _read_lease_grant,
 }
 
 

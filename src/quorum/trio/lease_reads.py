@@ -1,4 +1,4 @@
-"""Reads under the leader's lease that return without suspending the caller (thesis 6.4.1).
+"""Reads under this server's lease that need no step of the core (see `quorum.core.lease`).
 
 The core says until when its lease lasts, and at which index the state machine can be read at once.
 That answer stays valid until the core's next step, so it is cached here. A caller that reads in a
@@ -8,6 +8,7 @@ reads. When the budget is spent, reads go through the core, which suspends their
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 
 import trio
@@ -30,6 +31,8 @@ class LeaseReads:
         self._until = -inf
         self._reads = 0
         self._closed = False
+        self.publish: Callable[[float], None] | None = None
+        """See `Server.publish_lease`."""
 
     def read(self) -> Index | None:
         """Return the read's index, or None if the read must go through the core."""
@@ -40,10 +43,15 @@ class LeaseReads:
         self._reads += 1
         return self._index if now < self._until and self._reads <= READS_MAX else None
 
-    def reset(self) -> None:
-        """Discard the cached answer and renew the budget, because the core is about to step."""
+    def stepped(self) -> None:
+        """Discard the cached answer, renew the budget and publish the lease, after each step."""
         self._reads = 0
+        if self.publish is not None and not self._closed:
+            self.publish(self._core.leased_index()[1])
 
     def close(self) -> None:
         """Answer no more reads, because the server stops."""
         self._closed, self._until = True, -inf
+        publish, self.publish = self.publish, None
+        if publish is not None:
+            publish(-inf)

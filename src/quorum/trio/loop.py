@@ -200,11 +200,11 @@ class Loop:
         self.is_closed, self._idle = True, False
         self.shield(is_on=False)
         self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
-        self.lease_reads.close()
         self.pending.close(error)
         self.applier.close(error)
         self.snapshots.close(error)
         self.announcement.set()
+        self.lease_reads.close()
 
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
         await self.supervise(lambda: self.links.run(self, task_status=task_status))
@@ -291,11 +291,11 @@ class Loop:
     def _turn(self, events: Sequence[Event]) -> None:
         """Step the core and perform its effects, until no immediate events are left."""
         self._idle = False
-        self.lease_reads.reset()
         orders: list[Order] = []
         while True:
             now = self._now()
             effects = self.core.step(events, now=now)
+            self.lease_reads.stepped()  # before an acknowledgement or a commit leaves this server
             self.counters.steps += 1
             events = self._perform(effects, orders) if effects else ()
             if orders and not events:  # apply last, so that no message waits for the state machine

@@ -136,9 +136,10 @@ class Server:
         """Wait until the local state machine has applied everything committed before this call.
 
         A read of the machine after that is linearizable. Any server can be asked. Nothing is
-        written, so a retry is safe after every error. With `lease` the leader answers without a
-        round of messages while its lease lasts (see `Config.lease_drift`). With `max_age` the state
-        may be that old, in seconds: a barrier that another reader here passed since then suffices.
+        written, so a retry is safe after every error. With `lease` this server answers without
+        messages while its lease lasts, and otherwise asks for one (see `Config.read_lease`). With
+        `max_age` the state may be that old, in seconds: a barrier that another reader here passed
+        since then suffices.
 
         Most lease reads return without suspending the caller, so they are not trio checkpoints.
         """
@@ -149,6 +150,16 @@ class Server:
         waiter = self._pending.read(lease=lease, max_age=max_age)
         index: Index = await waiter.wait()
         return index
+
+    def publish_lease(self, publish: Callable[[float], None]) -> None:
+        """Tell readers outside the event loop until when they need no `read_barrier(lease=True)`.
+
+        `publish` gets a time on trio's clock, or minus infinity, which replaces the one before. It
+        is called after each step of the core, before that step's messages are sent, and when the
+        server stops. It must not block. A reader checks the time first, and then reads the machine.
+        If the published time can outlive this process, clear it before the server starts again.
+        """
+        self._loop.lease_reads.publish = publish
 
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function between two runs of commands, and return its result.

@@ -4,10 +4,9 @@ The thesis uses heartbeats for this step, but needs only one fact from them: aft
 majority was still in the leader's term. Terms never fall, and a newer leader needs the vote of one
 of these servers. So no newer leader existed when the read began.
 
-`ConfirmLeader` asks for just this fact. The follower compares terms, and changes nothing. Its
-answer promises nothing about the future, so it renews no lease. Heartbeats go on as usual and are
-numbered in the same sequence of rounds. So if a `ConfirmLeader` or its reply is lost, the next
-heartbeat confirms the read.
+`ConfirmLeader` asks for just this fact. The follower compares terms, and changes nothing.
+Heartbeats go on as usual and are numbered in the same sequence of rounds. So if a `ConfirmLeader`
+or its reply is lost, the next heartbeat confirms the read.
 
 Such a round changes no term, role, log or commit index. If one of its events is alone in a step
 and no timer is due, there is nothing to replicate, persist or apply: the step is *short*. All other
@@ -16,7 +15,7 @@ reads use AppendEntries, which they share with the writes of their step.
 
 from __future__ import annotations
 
-from quorum.core import reads, transfer
+from quorum.core import lease, reads, transfer
 from quorum.core.events import Event, ReadRequested, Received
 from quorum.core.extensions import identity
 from quorum.core.messages import ConfirmLeader, ConfirmReply, NodeId, ServerId
@@ -53,7 +52,8 @@ def is_current(state: State, event: Received) -> bool:
 def needs_only_a_round(state: State, read: ReadRequested) -> bool:
     """Return whether this is a linearizable read for which the leader can send a round at once."""
     return (
-        not (read.lease or read.max_age)
+        not read.max_age
+        and not (read.lease and state.now < lease.lease_end(state))
         and state.leader == state.id
         and state.commit >= state.term_start
         and len(state.log.members.voters) > 1

@@ -37,8 +37,8 @@ class Statistics:
     contacts: tuple[tuple[NodeId, float], ...]
     """On a leader, the time of each follower's last answer, on the clock of `step`."""
     lease_end: float
-    """The end of the leader's lease (`Config.lease_drift`), on the clock of `step`; minus infinity
-    without a lease."""
+    """The end of this server's lease (`Config.read_lease`), on the clock of `step`; minus infinity
+    if it cannot use one."""
     uncommitted_bytes: int
     version: int
     """The state machine version of the newest committed entry or snapshot."""
@@ -110,7 +110,7 @@ def statistics_of(state: State) -> Statistics:
         members_index=log.members_index,
         match=tuple((name, peer.match) for name, peer in state.peers.items()),
         contacts=tuple((name, peer.contact) for name, peer in state.peers.items()),
-        lease_end=lease_end(state) if state.is_leader else float("-inf"),
+        lease_end=lease_end(state),
         uncommitted_bytes=state.uncommitted_bytes,
         version=log.version_at(state.commit),
         versions=tuple((name, peer.version) for name, peer in state.peers.items()),

@@ -21,7 +21,7 @@ from attrs import define
 
 from quorum.config import Config
 from quorum.core.log import Log
-from quorum.core.messages import Index, NodeId
+from quorum.core.messages import Index, NodeId, ServerId
 from quorum.core.progress import Progress
 
 DELAYS_MAX = 4
@@ -42,6 +42,7 @@ class Leader(Protocol):
     commit: Index
     commit_notice: float
     peers: dict[NodeId, Progress]
+    holders: dict[tuple[NodeId, ServerId], float]
 
     @property
     def reads(self) -> Sized:
@@ -104,7 +105,7 @@ def _not_needed(state: Leader) -> tuple[NodeId, ...]:
 
     A follower that is catching up is not deferred: each batch would bring it only as many entries
     as may be in flight, so it might never catch up. Neither is a follower whose callers have sent a
-    request lately, or still wait for a commit.
+    request lately, or still wait for a commit, nor one that holds a lease: commits wait for it.
     """
     members, peers = state.log.members, state.peers
     if members.joint or state.id not in members.voters:
@@ -120,5 +121,5 @@ def _not_needed(state: Leader) -> tuple[NodeId, ...]:
     voters.sort(
         key=lambda name: (peers[name].match, peers[name].acked, name in with_callers), reverse=True
     )
-    needed = voters[: len(members.voters) // 2] + with_callers
+    needed = voters[: len(members.voters) // 2] + with_callers + [name for name, _ in state.holders]
     return tuple(name for name in peers if name not in needed and peers[name].next > state.commit)
