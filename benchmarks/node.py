@@ -173,7 +173,7 @@ async def serve(options: argparse.Namespace) -> None:
     addresses = {peer: at for peer, at in zip(names, peers, strict=True) if peer != name}
     links = TcpLinks(name, "benchmark", listen=(host, int(port)), addresses=addresses)
     machine = Null(state=options.state)
-    config = evolve(Config.lan(), lease_drift=0.1 if options.lease else None)
+    config = evolve(Config.lan(), read_lease=0.1 if options.lease else None)
     config = tuned(config, snapshot_entries=options.snapshot_entries)
     async with (
         open_server(name, machine, storage=storage, links=links, config=config) as server,

@@ -53,7 +53,7 @@ TURN = 1e-4
 """Seconds of the group's own time that a proposal takes."""
 
 ON = Config(
-    lease_drift=0.1, forward=True, tail_entries=1_000, tuning=Tuning(snapshot_entries=10_000)
+    read_lease=0.1, forward=True, tail_entries=1_000, tuning=Tuning(snapshot_entries=10_000)
 )
 """PreVote, CheckQuorum, stickiness, leases, forwarding, windows and limits by count and bytes."""
 
@@ -63,7 +63,7 @@ OFF = tuned(
     ON,
     pre_vote=False,
     check_quorum=False,
-    lease_drift=None,
+    read_lease=None,
     forward=False,
     entries_max=NEVER_MET,
     inflight_max=NEVER_MET,

@@ -27,7 +27,7 @@ def test_help_describes_every_setting():
         ("election_timeout", 0.06),
         ("pre_vote", 1),
         ("priority", 0.0),
-        ("lease_drift", -0.1),
+        ("read_lease", -0.1),
         ("disk_grace", 0.1),
         ("entries_max", 0),
         ("entries_max", 1.5),

@@ -20,14 +20,14 @@ n2 = "[fd00::2]:8300"
 
 [raft]
 heartbeat = 0.1
-lease_drift = 0.1
+read_lease = 0.1
 """
 SETTINGS = Settings(
     name="n1",
     cluster="shop",
     directory="/var/lib/shop",
     members={"n1": "10.0.0.1:8300", "n2": "[fd00::2]:8300"},
-    raft=Config(heartbeat=0.1, lease_drift=0.1),
+    raft=Config(heartbeat=0.1, read_lease=0.1),
 )
 
 
@@ -63,7 +63,7 @@ def test_the_environment_overrides_the_file(file, monkeypatch):
     monkeypatch.setenv("QUORUM_RAFT_HEARTBEAT", "0.2")
     monkeypatch.setenv("QUORUM_RAFT_FORWARD", "true")
     found = load_settings(file)
-    raft = Config(heartbeat=0.2, lease_drift=0.1, forward=True)
+    raft = Config(heartbeat=0.2, read_lease=0.1, forward=True)
     assert evolve(SETTINGS, name="n2", listen="[fd00::2]:8300", raft=raft) == found
 
     for name, value in {"CLUSTER": "shop", "DIRECTORY": "d", "MEMBERS": "n2=h:1, n3=h:2"}.items():
@@ -126,9 +126,9 @@ async def test_a_founder_knows_where_the_others_are(tmp_path):
             "heartbeat = 100",
             r"raft: election_timeout is 0.5 s, must be at least two heartbeats \(200",
         ),
-        ("lease_drift = 0.1", "forward = 1", r"raft: forward is 1, must be true or false"),
-        ("lease_drift = 0.1", "tail_entries = 1e3", r"tail_entries is 1000.0, must be a whole num"),
-        ("lease_drift = 0.1", "tuning = 1", r"has no setting 'tuning'"),
+        ("read_lease = 0.1", "forward = 1", r"raft: forward is 1, must be true or false"),
+        ("read_lease = 0.1", "tail_entries = 1e3", r"tail_entries is 1000.0, must be a whole num"),
+        ("read_lease = 0.1", "tuning = 1", r"has no setting 'tuning'"),
         ("10.0.0.1:8300", "10.0.0.1", r"members.n1 must be host:port: '10.0.0.1'"),
         ("[raft]", "[tls]\nkey = 'k'\n[raft]", r"shop.toml: tls: certificate is missing"),
         ("[raft]", "tls = 1\n[raft]", r"members.tls must be host:port: '1'"),

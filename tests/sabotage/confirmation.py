@@ -67,18 +67,6 @@ def confirmation_of_any_round(patch):
     patch.setattr(confirmation, "on_confirm_reply", sabotaged)
 
 
-@broken(Scenario("confirmation", "a_reply_renews_no_lease"))
-def confirmation_renews_the_lease(patch):
-    """A reply counts as a promise, although the follower has made none."""
-    count = confirmation.on_confirm_reply
-
-    def sabotaged(state, sender, reply, server_id):
-        count(state, sender, reply, server_id)
-        state.peers[sender].promise = state.now + state.config.election_timeout
-
-    patch.setattr(confirmation, "on_confirm_reply", sabotaged)
-
-
 @broken(
     Scenario("confirmation", "a_reply_waits_until_its_term_is_durable"),
     Scenario("confirmation", "a_leader_confirms_no_other_leader"),

@@ -26,7 +26,7 @@ def one_majority_commits(patch):
     def sabotaged(members, values, absent):
         return reached(evolve(members, outgoing=()), values, absent)
 
-    patch.setattr(replication, "reached", sabotaged)
+    patch.setattr("quorum.core.state.reached", sabotaged)
 
 
 @broken(Seeds("Election", {"faults": CHANGES}))

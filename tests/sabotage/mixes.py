@@ -24,8 +24,16 @@ PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.
 PLAIN = Config(tuning=Tuning(pre_vote=False, check_quorum=False))
 """Raft as in the paper: a leader that was cut off goes on believing that it leads."""
 
-LEASES = Config(lease_drift=2.0, tail_entries=2, tuning=Tuning(snapshot_entries=40, entries_max=8))
-"""Reads under a lease, although the fastest clock may be three times as fast as the slowest."""
+LEASES = Config(read_lease=0.4, tail_entries=2, tuning=Tuning(snapshot_entries=40, entries_max=8))
+"""Leases that are long enough for most faults to fall within one."""
+
+WITHIN_LEASES = Faults(
+    timed=(*("crash", "transfer", "partition") * 2, "members", "pause", "wiped disk"),
+    loss=0.02,
+    delay=0.1,
+    drift=0.11,
+)
+"""All that can happen to a holder or its leader, with clock rates just within the bound."""
 
 DRIFTING = Faults(timed=("leader cut off",), interval=3.0, drift=0.5)
 """Isolated leaders, with clock rates that differ by up to 1.5 / 0.5."""

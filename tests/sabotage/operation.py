@@ -9,11 +9,10 @@ from quorum.core.effects import Answer
 from quorum.core.extensions import identity, screening
 from quorum.core.messages import Members
 from quorum.core.state import State
-from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
+from tests.sabotage.rows import Named, Scenario, Seeds, broken
 from tests.simulation.raft.world import Faults
 
 WIPES = {"faults": Faults(timed=("wiped disk", "leader cut off"), interval=1.0), "steps": 800}
-LEASED = {"leases": 1, "heartbeats": 1, "instant_disks": True}
 TWICE = {"faults": Faults(timed=("second bootstrap",))}
 
 
@@ -101,31 +100,6 @@ def any_term_accepted(patch):
 def impossible_message_processed(patch):
     """Processes snapshots with impossible indexes, and messages of a second leader of its term."""
     patch.setattr(screening, "_problem", lambda *_: "")
-
-
-@broken(
-    Orders("Leader Lease", 3, 8, {**LEASED, "transfers": 1, "timeouts": 0}),
-    Scenario("lease", "a_failed_transfer_does_not_bring_the_lease_back"),
-)
-def lease_after_failed_transfer(patch):
-    """Uses its lease again when a transfer has timed out, although TimeoutNow may still arrive."""
-    pursue = transfer.pursue
-
-    def sabotaged(state, pending):
-        pursue(state, pending)
-        state.timeout_now_sent = state.transfer is not None
-
-    patch.setattr(transfer, "pursue", sabotaged)
-
-
-@broken(
-    Orders("Leader Lease", 3, 11, LEASED),
-    Scenario("lease", "a_voter_keeps_its_promise_in_a_term_that_it_learned_from_a_rejection"),
-)
-def promise_ends_with_the_term(patch):
-    """Forgets its promise to the leader when a third server tells it of a higher term."""
-    has_leader = election._has_leader
-    patch.setattr(election, "_has_leader", lambda state: bool(state.leader) and has_leader(state))
 
 
 @broken(Scenario("transfer", "a_transfer_whose_target_is_not_elected_fails"))

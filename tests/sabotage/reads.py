@@ -1,10 +1,10 @@
-"""Broken rules of reads, leases, and answers that must come."""
+"""Broken rules of reads, and of answers that must come."""
 
 from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, forwarding, lease, membership, reads
+from quorum.core import election, forwarding, membership, reads
 from quorum.core.extensions import thrift
 from quorum.core.majority import reached, won
 from quorum.core.messages import ReadIndex, ReadIndexReply
@@ -12,13 +12,11 @@ from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.pending.requests import Pending
 from quorum.trio.futures import SharedWaiter, Waiter
-from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
+from tests.sabotage.mixes import DRIFTING, PLAIN
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
 STALE = "Read linearizability"
 TESTS = "tests/quorum/core/test_reads.py::"
-
-LEASED = {"config": LEASES, "faults": DRIFTING, "steps": 800}
 
 
 @broken(Named(TESTS + "test_a_leader_that_was_replaced_answers_no_read"))
@@ -32,8 +30,8 @@ def read_by_earlier_round(patch):
     """A reply to a round from before the read confirms it."""
     begin = reads.begin
 
-    def sabotaged(state, asker):
-        begin(state, asker)
+    def sabotaged(state, *asker):
+        begin(state, *asker)
         if state.reads:
             state.reads[-1].round = 1
 
@@ -45,9 +43,9 @@ def read_before_first_commit(patch):
     """A new leader answers reads by a commit index that may be out of date."""
     begin = reads.begin
 
-    def sabotaged(state, asker):
+    def sabotaged(state, *asker):
         start, state.term_start = state.term_start, 0
-        begin(state, asker)
+        begin(state, *asker)
         state.term_start = start
 
     patch.setattr(reads, "begin", sabotaged)
@@ -74,7 +72,7 @@ def learners_confirm(patch):
         voters = (*members.voters, *members.learners)
         return reached(evolve(members, voters=voters), values, absent)
 
-    patch.setattr(lease, "reached", sabotaged)
+    patch.setattr(reads, "reached", sabotaged)
 
 
 def _request_test(name):
@@ -163,11 +161,11 @@ def read_joins_a_sent_request(patch):
     """A follower adds a read to a request that left before the read began."""
     ask = reads._ask
 
-    def sabotaged(state, leader, tag):
+    def sabotaged(state, leader, read):
         if state.context in state.asked:
-            state.asked[state.context].tags += (tag,)
+            state.asked[state.context].tags += (read.tag,)
         else:
-            ask(state, leader, tag)
+            ask(state, leader, read)
 
     patch.setattr(reads, "_ask", sabotaged)
 
@@ -213,69 +211,6 @@ def age_counts_from_the_answer(patch):
     patch.setattr(reads, "on_read_index_reply", sabotaged)
 
 
-@broken(Seeds(STALE, LEASED, first=236))
-def lease_for_ever(patch):
-    """A server trusts its lease for as long as it believes that it leads."""
-    patch.setattr(reads, "holds_lease", lambda state: state.commit >= state.term_start)
-
-
-@broken(Named("tests/quorum/core/test_lease.py::test_a_lease_expires_without_replies"))
-def lease_of_two_timeouts(patch):
-    """A server trusts its lease for longer than its followers ignore candidates."""
-    end = lease.lease_end
-    patch.setattr(lease, "lease_end", lambda state: end(state) + 2 * state.config.election_timeout)
-
-
-@broken(Named("tests/quorum/core/test_lease.py::test_a_lease_counts_from_when_the_round_was_sent"))
-def lease_counts_from_the_answer(patch):
-    """Followers promise from when they received a message, not from when it was sent."""
-    promise = lease.promise
-    patch.setattr(
-        lease, "promise", lambda state, message: promise(state, evolve(message, sent=state.now))
-    )
-
-
-@broken(Named("tests/quorum/core/test_lease.py::test_a_transfer_ends_the_lease_first"))
-def lease_kept_in_a_transfer(patch):
-    """A server reads under its lease although it has asked another server to campaign."""
-    end = lease.lease_end
-
-    def sabotaged(state):
-        sent, state.timeout_now_sent = state.timeout_now_sent, False
-        ends = end(state)
-        state.timeout_now_sent = sent
-        return ends
-
-    patch.setattr(lease, "lease_end", sabotaged)
-
-
-@broken(Named("tests/quorum/core/test_lease.py::test_a_restarted_voter_keeps_its_lease_promise"))
-def restarted_voter_forgets_the_lease(patch):
-    """A restarted server votes immediately, although a lease that it granted may still last."""
-    start = Raft.__init__
-
-    def sabotaged(raft, *arguments, **options):
-        start(raft, *arguments, **options)
-        raft._state.heard = float("-inf")
-
-    patch.setattr(Raft, "__init__", sabotaged)
-
-
-@broken(
-    Seeds(
-        STALE + "|Leader Lease",
-        {
-            **LEASED,
-            "config": evolve(LEASES, lease_drift=0.0),
-            "faults": DRIFTING,
-        },
-        first=99,
-    )
-)
-def clocks_beyond_the_bound(_patch):
-    """The code is intact, but clock rates differ by more than `lease_drift` allows."""
-
-
 @broken(Named(TESTS + "test_a_leader_that_was_replaced_answers_no_read"))
 def readers_left_waiting(patch):
     """A leader that steps down never answers its unconfirmed reads."""
@@ -317,23 +252,6 @@ def silent_leader_awaited(patch):
             state.restart_election_timer()
 
     patch.setattr(election, "election_timeout", sabotaged)
-
-
-@broken(Named(TESTS + "test_a_lease_read_needs_a_step_while_the_machine_is_behind"))
-def lease_read_ahead_of_the_machine(patch):
-    """Answers a lease read at once although committed entries are not applied."""
-    patch.setattr(reads, "leased_index", lambda state: (state.commit, lease.lease_end(state)))
-
-
-@broken(
-    Named(
-        "tests/quorum/trio/test_lease_reads.py"
-        "::test_a_suspended_leader_does_not_trust_its_expired_lease"
-    )
-)
-def lease_read_ignores_the_clock(patch):
-    """Trusts a lease until the core takes its next step."""
-    patch.setattr(reads, "leased_index", lambda state: (state.commit, float("inf")))
 
 
 @broken(

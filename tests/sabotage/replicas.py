@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import reads
+from quorum.core import lease
 from quorum.core.extensions import comparison, outvoted
 from quorum.core.raft import Raft
 from quorum.machine import local_errors
@@ -90,7 +90,7 @@ def finding_forgotten_in_a_restart(patch):
 @broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))
 def outvoted_leader_reads_under_its_lease(patch):
     """A leader answers lease reads from a state that the majority does not have."""
-    patch.setattr(Raft, "leased_index", lambda core: reads.leased_index(core._state))
+    patch.setattr(lease, "readable_until", lease.lease_end)
 
 
 @broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))

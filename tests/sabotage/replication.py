@@ -109,7 +109,7 @@ def learners_commit(patch):
         return max(reached(it, values, absent) for it in (members, evolve(members, voters=voters)))
 
     patch.setattr(Members, "counts", lambda *_: True)
-    patch.setattr(replication, "reached", sabotaged)
+    patch.setattr("quorum.core.state.reached", sabotaged)
 
 
 @broken(Seeds("Log Matching"), Orders("Log Matching", 2, 11, {"requests": 1, "repeats": 1}))

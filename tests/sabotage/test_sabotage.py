@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.sabotage.__main__ import main
-from tests.sabotage.mixes import CHANGES, CRASHES, DRIFTING, LEASES, PAUSES
+from tests.sabotage.mixes import CHANGES, CRASHES, PAUSES
 from tests.sabotage.rows import Row, Seeds
 from tests.sabotage.table import CHAPTERS, ROWS
 from tests.simulation.raft.world import run
@@ -30,17 +30,6 @@ def test_nothing_is_found_where_nothing_is_broken(faults):
         report = run(seed, steps=400, faults=faults)
 
         assert report.violations == [], str(report.violations[0])
-
-
-def test_no_read_under_a_lease_is_stale_while_clocks_keep_to_the_bound():
-    """Leaders are isolated, and clocks drift as much as `lease_drift` allows."""
-    leased = 0
-    for seed in range(1, 61):
-        report = run(seed, steps=800, faults=DRIFTING, config=LEASES)
-        leased += report.events["read under a lease"]
-
-        assert report.violations == [], str(report.violations[0])
-    assert leased > 100
 
 
 def test_the_table_is_long_and_its_names_are_unique():

@@ -62,7 +62,7 @@ def test_three_servers_keep_all_invariants_up_to_depth_11():
 def test_thrifty_rounds_keep_all_invariants_up_to_depth_8():
     """An established leader of three servers gets a write and a read."""
     budget = {"requests": 1, "reads": 1, "heartbeats": 1, "timeouts": 0, "instant_disks": True}
-    search = searched(3, 8, thrifty=True, leases=True, **budget)
+    search = searched(3, 8, thrifty=True, established=True, **budget)
 
     assert (None, 8) == (search.violation, search.depth)
 

@@ -249,7 +249,7 @@ class Service:
 
     def _members(self) -> bytes:
         """Encode the members for a client, with the addresses that only the links know."""
-        members = self._server.statistics().members
+        members = evolve(self._server.statistics().members, read_lease=0.0)  # 0.4 cannot read it
         known = self._links.peer_addresses if isinstance(self._links, TcpLinks) else {}
         addresses = {name: known[name] for name in members.everyone if name in known}
         return evolve(members, addresses=(addresses | dict(members.addresses)).items()).to_bytes()

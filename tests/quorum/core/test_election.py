@@ -20,7 +20,6 @@ from quorum.core.messages import (
     VoteReply,
 )
 from quorum.core.raft import Raft
-from quorum.errors import ConfigError
 from tests.simulation.raft.world import run
 
 ABC = Members(voters=("a", "b", "c"))
@@ -58,13 +57,11 @@ def test_a_vote_leaves_only_after_it_is_durable_and_in_one_write_with_the_term()
 
 
 def test_a_campaign_at_the_start_is_a_pre_vote():
-    """It changes no term. With leases it is refused: the server may have promised not to vote."""
+    """It changes no term."""
     effects = make(campaign_at_start=True).step([], now=0.05)
 
     assert sends(effects) == [Send(name, ask(1, pre_vote=True)) for name in "bc"]
     assert not persists(effects)
-    with pytest.raises(ConfigError, match="excludes lease_drift"):
-        make(campaign_at_start=True, lease_drift=0.1)
 
 
 @pytest.mark.long
@@ -90,10 +87,9 @@ def test_a_leader_whose_process_has_ended_is_not_waited_for():
     assert Send("a", VoteReply(3, granted=True, pre_vote=True)) in sends(answer)
 
 
-@pytest.mark.parametrize("settings", [{"lease_drift": 0.1}, {"pre_vote": False}])
-def test_peer_stopped_is_ignored_with_leases_or_without_pre_vote(settings):
-    """A lease counts on followers that wait; without PreVote a wrong hint would unseat a leader."""
-    follower = make(**settings)
+def test_peer_stopped_is_ignored_without_pre_vote():
+    """A wrong hint would unseat a leader."""
+    follower = make(pre_vote=False)
     follower.step([Received("b", AppendEntries(3, 0, 0, 0, 1, Entries(1)))], now=0.1)
     follower.step([PeerStopped("b")], now=0.1)
     assert follower.deadline >= 0.1 + Config().election_timeout

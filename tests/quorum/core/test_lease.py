@@ -1,142 +1,382 @@
-"""Reads under a leader's lease (thesis 6.4.1)."""
+"""Each rule of the read lease, in the situation that needs it."""
 
 from __future__ import annotations
 
-import random
-
 import pytest
+from attrs import evolve
 
-from quorum.config import Config, Tuning
-from quorum.core.effects import Answer, Persist, Refuse, Send
-from quorum.core.events import ReadRequested, Received, Recovered, TransferRequested
-from quorum.core.messages import Members, RequestVote, SnapshotMark, TimeoutNow, VoteReply
-from quorum.core.raft import Raft
-from quorum.errors import ConfigError
+from quorum.config import Config, tuned
+from quorum.core.effects import Answer, Send
+from quorum.core.events import (
+    MembersProposed,
+    ReadRequested,
+    Received,
+    Recovered,
+    SnapshotArrived,
+    TransferRequested,
+)
+from quorum.core.messages import Entries, Members, ReadIndex, ReadIndexReply
 
-LEASES = Config(lease_drift=0.25)
-LASTS = LEASES.election_timeout / 1.25
+LENGTH = 2.0
+"""Longer than an election or the replacement of a disk, so that these fit within one lease."""
+
+LEASES = Config(read_lease=LENGTH)
 
 
-def tags(effects):
-    return [effect.tag for effect in effects if isinstance(effect, Answer)]
-
-
-def read(group, name, tag):
-    return tags(group.step(name, ReadRequested(tag, lease=True)))
-
-
-def leased(make_group):
-    """A leader that all followers have just answered."""
-    group = make_group(config=LEASES)
+def leased(make_group, voters="abc", learners="", config=LEASES):
+    """Return a group that `a` leads, and in which nobody holds a lease yet."""
+    group, members = make_group("", config), Members(voters=voters, learners=learners)
+    for name in members.everyone:
+        group.add(name, members, server_id=f"disk-{name}")
     group.elect("a")
+    group.pass_time(2 * LENGTH)
+    group.propose("a", b"first")  # with only configurations in its log, a leader founds again
     group.pass_time(0.2)
+    group.applied = {name: [] for name in group.nodes}
     return group
 
 
-def test_a_read_under_a_lease_needs_no_messages(make_group):
-    """It is answered in the step in which it came."""
+def without(*names):
+    return lambda sender, to, _: sender not in names and to not in names
+
+
+def reads_at_once(group, name, *, lease=True):
+    effects = group.step(name, ReadRequested(100, lease=lease))
+    return any(isinstance(effect, Answer) for effect in effects)
+
+
+def holds_lease(group, name):
+    return group.now < group.nodes[name].leased_index()[1]
+
+
+def gets_lease(group, name):
+    reads_at_once(group, name)
+    group.settle()
+    return holds_lease(group, name)
+
+
+def length_at(group, name):
+    return group.nodes[name].statistics().members.read_lease
+
+
+def restart(group, name, read_lease=LENGTH):
+    """Start a server again from a snapshot of its whole log."""
+    node = group.nodes[name]
+    was = node.statistics()
+    mark = node.mark_at(was.last_index)
+    disk = Recovered(was.term, was.vote, mark, Entries(mark.index + 1), mark.term, f"disk-{name}")
+    group.config = evolve(group.config, read_lease=read_lease)
+    group.add(name, mark.members, disk)
+    group.step(name)
+
+
+def freeze_holder(group, name):
+    """Give a server a lease, and take it out. Return the lease's end on the slowest legal clock."""
+    assert gets_lease(group, name)
+    return group.now + 1.25 * (group.nodes.pop(name).leased_index()[1] - group.now)
+
+
+def assert_write_waits_until(group, end):
+    leader = group.leader()
+    group.propose(leader, b"x")
+    group.settle()
+    assert group.now < end - 0.001
+    group.pass_time(end - 0.001 - group.now)
+    assert group.applied[leader] == []
+
+    group.pass_time(LENGTH)
+    assert group.applied[leader] == [b"x"]
+
+
+@pytest.mark.parametrize("voters", ["abc", "abcde"])
+@pytest.mark.parametrize("name", "abz")
+def test_a_confirmed_read_gives_any_member_a_lease(make_group, voters, name):
+    """The leader, a follower and a learner then read without a message."""
+    group = leased(make_group, voters, "z")
+    assert not reads_at_once(group, name)
+    group.settle()
+
+    assert reads_at_once(group, name)
+    assert group.mail == []
+
+
+def test_ordinary_reads_neither_use_a_lease_nor_ask_for_one(make_group):
+    """So the reads of classes and registries depend on no clock, whatever the settings are."""
     group = leased(make_group)
+    reads_at_once(group, "b", lease=False)
+    group.settle()
+    assert not holds_lease(group, "b")
 
-    assert [101] == read(group, "a", 101)
+    for name in "ab":
+        assert gets_lease(group, name)
+        assert not reads_at_once(group, name, lease=False)
 
 
-def test_a_lease_expires_without_replies(make_group):
-    """The lease is shortened by the drift bound. After it, reads need a round again."""
+def test_a_cluster_without_leases_pays_nothing(make_group):
+    """It sends only what 0.4 can read, and a new leader commits at once."""
+    group = leased(make_group, config=Config())
+    assert not gets_lease(group, "a")
+    assert not gets_lease(group, "b")
+    sent = [send.message for send in group.effects("b", Send)]
+    assert [one.wants_lease for one in sent if isinstance(one, ReadIndex)] == [False]
+    assert b"lease" not in group.nodes["a"].statistics().members.to_bytes()
+
+    group.step("a", TransferRequested(1, "b"))
+    group.settle()
+    group.propose("b", b"x")
+    group.settle()
+    assert group.applied["b"] == [b"x"]
+
+
+def test_a_lease_counts_from_the_beginning_of_its_read(make_group):
+    """Another leader may be elected while the confirmation is on its way."""
+    for name in "ab":
+        group = leased(make_group)
+        reads_at_once(group, name)
+        group.now += 0.2
+        group.settle()
+        group.pass_time(LENGTH - 0.201)
+        assert reads_at_once(group, name)
+
+        group.pass_time(0.002)
+        assert not reads_at_once(group, name)
+
+
+def test_a_leader_without_a_majority_grants_no_lease(make_group):
+    """The three other voters may have elected its successor."""
+    group = leased(make_group, "abcde")
+    for name in "ab":
+        reads_at_once(group, name)
+        group.settle(without(*"cde"))
+        assert not holds_lease(group, name)
+
+
+# Rule 1.
+
+
+def test_a_new_leader_waits_for_the_lease_of_the_old_one(make_group):
+    """The election itself does not wait."""
     group = leased(make_group)
-    group.pass_time(LASTS - 0.06, lambda _s, to, _m: to != "a")
-    assert [101] == read(group, "a", 101)
+    end = freeze_holder(group, "a")
+    group.pass_time(1.5)
 
-    group.pass_time(0.07, lambda _s, to, _m: to != "a")
-
-    assert [] == read(group, "a", 102)
+    assert_write_waits_until(group, end)
 
 
-def test_a_lease_counts_from_when_the_round_was_sent(make_group):
-    """The voters' election timers already run while their replies are in transit."""
+def test_the_target_of_a_transfer_waits_for_older_leases(make_group):
+    """It does not know who holds one."""
     group = leased(make_group)
-    group.pass_time(0.4, lambda _s, to, _m: to != "a")
-    group.step("a")
-    sent_at = group.now
-    while not group.mail:
-        group.now = group.nodes["a"].deadline
-        sent_at = group.now
-        group.step("a")
-    group.now = sent_at + 0.1
-    group.deliver()
-    group.now = sent_at + 0.2
-    group.deliver()
-    assert [101] == read(group, "a", 101)
+    end = freeze_holder(group, "c")
+    group.elect("b")
 
-    group.now = sent_at + LASTS
-    assert [] == read(group, "a", 102)
+    assert_write_waits_until(group, end)
 
 
-def test_without_the_setting_there_are_no_leases(make_group):
-    """The default is a round of messages for every batch of reads."""
-    group = make_group()
+def test_a_sole_voter_that_restarts_waits_for_its_learner(make_group):
+    """It takes the length from its snapshot, although its own setting is now off."""
+    group = leased(make_group, "a", "b")
+    end = freeze_holder(group, "b")
+    restart(group, "a", read_lease=None)
     group.elect("a")
+
+    assert_write_waits_until(group, end)
+
+
+# Rule 2.
+
+
+def test_a_commit_waits_for_a_silent_holder(make_group):
+    """A learner counts too."""
+    for name in "cz":
+        group = leased(make_group, learners="z")
+        assert_write_waits_until(group, freeze_holder(group, name))
+
+
+def test_a_commit_does_not_wait_for_a_heartbeat_after_the_lease(make_group):
+    """The end of the lease is a deadline of the leader."""
+    group = leased(make_group, config=Config(read_lease=0.001))
+    freeze_holder(group, "c")
+    group.propose("a", b"x")
+    group.settle()
+    group.pass_time(0.002)
+
+    assert group.applied["a"] == [b"x"]
+
+
+def test_a_commit_waits_for_a_removed_holder(make_group):
+    """The leader sends it nothing more, so it does not learn of its removal."""
+    group = leased(make_group, learners="z")
+    end = freeze_holder(group, "z")
+    group.step("a", MembersProposed(1, Members(voters="abc")))
+
+    assert_write_waits_until(group, end)
+
+
+def test_another_disk_does_not_acknowledge_for_a_holder(make_group):
+    """The replaced machine may still run."""
+    group = leased(make_group)
+    end = freeze_holder(group, "c")
+    group.add("c", Members(), server_id="empty")
+
+    assert_write_waits_until(group, end)
+    assert gets_lease(group, "c")
+
+
+def test_holders_that_answer_delay_no_commit(make_group):
+    """They are left out of no thrifty round, and learn of each commit at once."""
+    group = leased(make_group, config=tuned(LEASES, thrifty_after=1))
+    assert all(gets_lease(group, name) for name in "abc")
+    group.pass_time(0.1)
+
+    for count in range(1, 5):
+        group.propose("a", b"x")
+        group.settle()
+        assert all(len(group.applied[it]) == count and holds_lease(group, it) for it in "abc")
+
+
+# Rule 3.
+
+
+def test_a_follower_that_lacks_a_commit_gets_no_lease(make_group):
+    """It has applied all that it knows of, so it would read at once."""
+    group = leased(make_group)
+    group.propose("a", b"x")
+    group.settle(without("c"))
+    reads_at_once(group, "c")
+    group.settle(lambda _s, _to, message: isinstance(message, ReadIndex | ReadIndexReply))
+
+    assert not reads_at_once(group, "c")
+
+
+def test_a_holder_with_a_slow_disk_delays_commits_only_once(make_group):
+    """It has all committed entries, but only because the commits wait for it."""
+    group = leased(make_group, config=evolve(LEASES, disk_grace=60.0))
+    assert gets_lease(group, "c")
+    group.slow_disks.add("c")
+    group.propose("a", b"x")
+    for _ in range(13):
+        gets_lease(group, "c")
+        group.pass_time(LENGTH / 10)
+
+    assert group.applied["a"] == [b"x"]
+
+
+# Rule 4.
+
+
+def test_a_holder_that_has_acknowledged_an_entry_waits_for_it(make_group):
+    """The leader has answered the writer, and the holder does not know of the commit yet."""
+    group = leased(make_group)
+    assert gets_lease(group, "c")
+    group.propose("a", b"x")
+    while not group.applied["a"]:
+        assert group.deliver()
+
+    assert not holds_lease(group, "c")
+    assert not reads_at_once(group, "c")
+
+
+def test_a_holder_waits_for_its_state_machine(make_group):
+    """The lease replaces only the messages."""
+    for name in "ac":
+        group = leased(make_group)
+        assert gets_lease(group, name)
+        group.stuck_machines.add(name)
+        group.propose("a", b"x")
+        group.settle()
+
+        assert not holds_lease(group, name)
+        assert not reads_at_once(group, name)
+
+
+def test_a_holder_waits_until_a_snapshot_is_restored(make_group):
+    """It acknowledges the snapshot without waiting for the state machine."""
+    group = leased(make_group)
+    assert gets_lease(group, "c")
+    group.propose("a", b"x")
+    mark = group.nodes["a"].mark_at(group.nodes["a"].statistics().last_index)
+    group.nodes["c"].step([SnapshotArrived("a", mark.term, 1, mark)], now=group.now)
+
+    assert not holds_lease(group, "c")
+
+
+def test_a_grant_from_before_a_restart_gives_no_lease(make_group):
+    """The restarted server cannot know when that lease began."""
+    group = leased(make_group)
+    reads_at_once(group, "c")
+    group.deliver()
+    ((_, _, grant),) = group.mail
+    restart(group, "c")
+    group.pass_time(0.1)
+    reads_at_once(group, "c")
+    group.step("c", Received("a", grant, group.nodes["a"].identity))
+
+    assert grant.lease
+    assert not holds_lease(group, "c")
+
+
+# Rule 5.
+
+
+def test_leases_begin_when_all_members_have_asked_for_them(make_group):
+    """A silent member may run 0.4, which reports no length. The shortest length counts."""
+    group = make_group("abc", LEASES)
+    del group.nodes["c"]
+    group.elect("a")
+    group.pass_time(1)
+    assert length_at(group, "a") == 0
+
+    group.config = Config()
+    group.add("c", Members(voters="abc"))
+    group.pass_time(1)
+    assert length_at(group, "a") == 0
+
+    group.nodes["c"]._state.config = Config(read_lease=1)
+    group.pass_time(1)
+    assert [length_at(group, name) for name in "abc"] == [1, 1, 1]
+
+
+def test_a_length_that_is_not_committed_is_not_granted(make_group):
+    """The next leader may lack it, and would not wait."""
+    group = leased(make_group)
+    restart(group, "c", read_lease=None)
+    group.pass_time(1)
+    restart(group, "c")
+    group.slow_disks |= {"b", "c"}
     group.pass_time(0.2)
 
-    assert [] == read(group, "a", 101)
+    assert length_at(group, "a") == LENGTH
+    assert not gets_lease(group, "a")
 
 
-def test_a_transfer_ends_the_lease_first(make_group):
-    """TimeoutNow makes voters forget their promise, so reads wait for a round from then on."""
+def test_the_length_stays_until_all_leases_have_ended(make_group):
+    """The next leader would use the new length, even if it was not committed."""
+    for name in "az":
+        group = leased(make_group, learners="z")
+        assert gets_lease(group, name)
+        restart(group, "b", read_lease=None)
+        group.pass_time(0.2, without("z"))
+        end = group.nodes.pop(name).leased_index()[1]
+        group.nodes.pop("a", None)
+        group.pass_time(1.5)
+
+        assert_write_waits_until(group, end)
+
+
+def test_constant_reads_do_not_keep_leases_from_being_switched_off(make_group):
+    """One server's setting is enough."""
     group = leased(make_group)
+    restart(group, "c", read_lease=0)
+    for _ in range(30):
+        holders = [name for name in "ab" if gets_lease(group, name)]
+        group.pass_time(LENGTH / 10)
 
-    group.step("a", TransferRequested(55, "b"))
-
-    assert [] == read(group, "a", 101)
-
-
-def test_a_restarted_voter_keeps_its_lease_promise():
-    """It cannot know whether it granted a lease, so it refuses votes for an election timeout."""
-    members = Members(voters=("a", "b", "c"))
-    recovered = Recovered(mark=SnapshotMark(members=members))
-    server = Raft("a", recovered, LEASES, now=10.0, random=random.Random(1))
-    candidate = Received("b", RequestVote(1, 0, 0))
-
-    early = server.step([candidate], now=10.0 + LEASES.election_timeout - 0.01)
-    late = server.step([candidate], now=10.0 + LEASES.election_timeout)
-
-    assert [] == [e for e in early if isinstance(e, Send | Persist)]
-    assert [(1, "b")] == [(e.term, e.vote) for e in late if isinstance(e, Persist)]
+    assert (holders, length_at(group, "b")) == ([], 0)
 
 
-def test_a_leader_that_lost_its_lease_does_not_answer_wrongly(make_group):
-    """It is isolated while the others elect a new leader, and refuses its reads."""
+def test_a_change_of_members_keeps_the_length(make_group):
+    """The operator's configuration has none."""
     group = leased(make_group)
+    group.step("a", MembersProposed(1, Members(voters="ab")))
 
-    group.pass_time(2.0, lambda sender, to, _: "a" not in (sender, to))
-    answered = read(group, "a", 101)
-
-    assert [] == answered
-    assert any(e.tag == 101 for e in group.effects("a", Refuse))
-    assert group.leader() in ("b", "c")
-
-
-def test_leases_need_check_quorum():
-    """Without it voters make no promise."""
-    with pytest.raises(ConfigError):
-        Config(lease_drift=0.1, tuning=Tuning(check_quorum=False))
-    with pytest.raises(ConfigError):
-        Config(lease_drift=-0.1)
-
-
-def test_a_failed_transfer_does_not_bring_the_lease_back(make_group):
-    """TimeoutNow may still arrive, and then the voters do not keep their promises."""
-    group = leased(make_group)
-    group.step("a", TransferRequested(100, "b"))
-    group.pass_time(2.0, lambda _s, _to, message: not isinstance(message, TimeoutNow))
-
-    assert "a" == group.leader()
-    assert [] == read(group, "a", 101)
-
-
-def test_a_voter_keeps_its_promise_in_a_term_that_it_learned_from_a_rejection(make_group):
-    """The leader of the older term still relies on it."""
-    group = leased(make_group)
-    group.step("b", Received("c", VoteReply(9, granted=False, pre_vote=True)))
-    group.step("b", Received("c", RequestVote(9, 99, 8)))
-
-    assert group.nodes["b"].statistics().vote is None
+    assert length_at(group, "a") == LENGTH

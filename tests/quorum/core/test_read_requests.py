@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from quorum.config import Config
 from quorum.core.effects import Answer, Refuse, Send
 from quorum.core.events import MembersProposed, ReadRequested, Received, TransferRequested
 from quorum.core.messages import (
@@ -203,15 +202,14 @@ def test_a_later_read_does_not_join_a_request_that_was_sent(make_group):
 
 
 def test_requests_do_not_keep_a_leader_in_office(make_group):
-    """A request may be arbitrarily old, so it renews no lease and is no sign of life."""
-    group = make_group("abc", Config(lease_drift=0.1))
+    """A request may be arbitrarily old, so it is no sign of life."""
+    group = make_group()
     group.elect("a")
-    _, lease_end = group.nodes["a"].leased_index()
+    end = group.now + 2 * group.config.election_timeout
     group.now += group.config.heartbeat / 2
 
     assert is_answered_at_once(group, "b")
-    assert group.nodes["a"].leased_index()[1] == lease_end
-    while group.now < lease_end + group.config.election_timeout:
+    while group.now < end:
         group.now += group.config.heartbeat
         is_answered_at_once(group, "b")
     assert group.leader() is None

@@ -275,20 +275,6 @@ def test_a_stream_of_reads_does_not_keep_an_isolated_leader_in_office(make_group
     assert len(refusals(group, "a")) == 100
 
 
-def test_a_lease_read_needs_a_step_while_the_machine_is_behind(make_group):
-    """The lease replaces the round of messages, not the wait for the state machine."""
-    group = make_group("abc", Config(lease_drift=0.1))
-    group.elect("a")
-    assert group.nodes["a"].leased_index()[1] > group.now
-    assert group.nodes["b"].leased_index()[1] < group.now
-
-    group.slow_disks.add("a")
-    group.propose("a", b"x")
-    group.settle()
-
-    assert group.nodes["a"].leased_index()[1] < group.now
-
-
 def test_learners_confirm_no_read(make_group):
     """The other voters may have elected a new leader without them."""
     group, members = make_group(""), Members(voters="abc", learners="de")

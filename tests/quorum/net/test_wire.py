@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 import tracemalloc
 
 import pytest
@@ -106,7 +107,9 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(ConfirmReply, NUMBERS, NUMBERS),
     st.builds(Digests, NUMBERS, st.lists(DIGEST_ROWS, max_size=3).map(tuple), st.booleans()),
     st.builds(TimeoutNow, NUMBERS),
-    st.builds(ReadIndex, NUMBERS, NUMBERS),
+    st.builds(ReadIndex, NUMBERS, NUMBERS, st.booleans()),
+    st.builds(ReadIndexReply, NUMBERS, NUMBERS, NUMBERS, st.floats(0, 100)),
+    st.builds(AppendReply, NUMBERS, NUMBERS, NUMBERS, read_lease=st.floats(0, 100)),
     st.builds(ReadIndexReply, NUMBERS, NUMBERS, st.none() | NUMBERS),
     st.builds(Forward, NUMBERS, NUMBERS, st.lists(st.binary(max_size=20), min_size=1).map(tuple)),
     st.builds(ForwardReply, NUMBERS, NUMBERS, NUMBERS),
@@ -142,6 +145,23 @@ def test_decode_undoes_encode(message: Message) -> None:
 
     assert message == decoded
     assert type(message) is type(decoded)
+
+
+def test_a_promise_of_0_4_and_the_length_of_a_lease_are_not_confused() -> None:
+    """They have the same place in a reply. To 0.4, a length is a promise that has ended."""
+    data = encode(AppendReply(7, 3, 43, read_lease=0.1))
+    promise = data.replace(struct.pack("<d", -0.1), struct.pack("<d", 0.45))
+
+    assert AppendReply(7, 3, 43, read_lease=0.0) == decode(promise)
+
+
+def test_the_length_of_leases_is_in_the_mark_of_a_snapshot() -> None:
+    """A server that begins from the snapshot may become the leader."""
+    mark = SnapshotMark(30, 5, 99, Members(("a",), read_lease=0.1))
+    decoded = decode(encode(InstallSnapshot(8, 1, mark)))
+
+    assert isinstance(decoded, InstallSnapshot)
+    assert 0.1 == decoded.mark.members.read_lease
 
 
 def test_a_decoded_run_keeps_its_bytes() -> None:

@@ -267,7 +267,9 @@ async def test_an_outvoted_leader_hands_over(autojump_clock):
 async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, monkeypatch):
     """It answers no read under its lease, and sends no snapshot."""
     monkeypatch.setattr("quorum.core.extensions.comparison._hand_over", lambda _: None)
-    async with running(tail_entries=0, lease_drift=0.1) as (cluster, leader, (other, wiped)):
+    async with running(tail_entries=0, read_lease=60.0) as (cluster, leader, (other, wiped)):
+        await trio.sleep(1)
+        await cluster.servers[leader].read_barrier(lease=True)
         cluster.machines[leader].total += 1000
         await write(cluster, other, 3)
         with pytest.raises(StateDiffers):

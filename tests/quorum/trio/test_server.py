@@ -375,9 +375,11 @@ async def test_a_read_barrier_shows_what_was_acknowledged_before(autojump_clock,
 
 async def test_a_read_under_a_lease_costs_no_message(autojump_clock, cluster):
     """Time is proof enough of leadership, if the settings say so."""
-    cluster.config = evolve(cluster.config, lease_drift=0.1)
+    cluster.config = evolve(cluster.config, read_lease=0.1)
     await cluster.start()
     leader = await cluster.leader()
+    await trio.sleep(1)
+    await leader.read_barrier(lease=True)
     cluster.network.isolate(leader.id)
     assert leader.applied_index == await leader.read_barrier(lease=True)
     with pytest.raises(NotLeader):

@@ -22,7 +22,6 @@ from typing import Any, TypeAlias
 
 from attrs import define, evolve, field, frozen
 
-from quorum.core.lease import confirmed_round, holds_lease
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
@@ -60,8 +59,8 @@ class Budget:
     """PreVote and CheckQuorum are on; a leader's timeout is the silence of its majority."""
     thrifty: bool = False
     """Leaders send all rounds but heartbeats to a bare majority."""
-    leases: bool = False
-    """Leases are on as well, and the history begins with the first server as leader."""
+    established: bool = False
+    """Like `protected`, and the history begins with the first server as leader."""
 
 
 @frozen
@@ -124,8 +123,7 @@ class Search:
         founders = self._names[:-1] if one.changes else self._names
         self._servers = Servers(
             founders,
-            protected=one.protected,
-            leases=one.leases,
+            protected=one.protected or one.established,
             rounds=bool(one.reads),
             thrifty=one.thrifty,
         )
@@ -133,7 +131,7 @@ class Search:
         left += (one.requests, one.heartbeats, one.crashes, one.repeats, one.reads, one.changes)
         left += (one.transfers,)
         start: World = (tuple(map(self._servers.boot, self._names)), (), left, 0)
-        if one.leases:
+        if one.established:
             start = self._led(start)
         visited = {self._key(start)}
         frontier: list[tuple[World, Path]] = [(start, ())]
@@ -189,7 +187,7 @@ class Search:
                 yield "receives, not for the last time,", place, post
         founders = self._servers.members.voters
         spent = sum(left[: self.nodes]) < self.nodes * self.budget.timeouts
-        first = not spent and founders == self._names and not self.budget.leases
+        first = not spent and founders == self._names and not self.budget.established
         for place, server in enumerate(servers):
             if server.disk.queue:
                 yield "completes a write", place, -1
@@ -206,7 +204,7 @@ class Search:
                     yield "gives up its transfer", place, -1
                 elif transfers and place != 1:
                     yield "is to hand over", place, -1
-            protected = self.budget.protected or self.budget.leases
+            protected = self.budget.protected or self.budget.established
             may_expire = protected if server.leads else True
             if may_expire and left[place] and not (first and place):
                 yield "times out", place, -1
@@ -304,7 +302,7 @@ class Search:
             case "gives up its transfer":
                 return servers.abort_transfer(before)
             case "loses power and restarts":
-                again = servers.restart(before.name, before.disk, before.rounds)
+                again = servers.restart(before.name, before.disk)
                 return Outcome(again, (), elected=False)
             case _:
                 return servers.receive(before, self._posts[post])
@@ -345,8 +343,6 @@ class Search:
         history = self._histories[number]
         if outcome.elected:
             history = _elect(history, after)
-            if self.budget.leases and not history.floors:
-                _check_leases(servers, after)
         if after.state.commit > before.state.commit:
             force = before if before.leads else after  # a leader may step down as it commits
             history = _commit(history, servers, force, after)
@@ -412,22 +408,6 @@ def _elect(history: History, leader: Local) -> History:
         if committed < term and leader.log[index - 1 : index] != (entry,):
             raise Violation("Leader Completeness", f"{leader.name} leads without entry {index}")
     return evolve(history, leaders=tuple(sorted((*history.leaders, (term, leader.name)))))
-
-
-def _check_leases(servers: tuple[Local, ...], elected: Local) -> None:
-    """While a leader holds a lease no other server is elected (thesis 6.4.1).
-
-    Its clock stands still in this search, so the rounds tell whether the lease has ended. That
-    works only before the first read, whose round renews no lease.
-    """
-    for leader in servers:
-        if leader is elected or not leader.leads or not holds_lease(leader.state):
-            continue
-        start = (leader.state.term, confirmed_round(leader.state))
-        if start > max(each.rounds.old for each in servers):
-            raise Violation(
-                "Leader Lease", f"{elected.name} is elected while {leader.name} holds a lease"
-            )
 
 
 def _commit(history: History, servers: tuple[Local, ...], force: Local, server: Local) -> History:

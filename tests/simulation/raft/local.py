@@ -60,9 +60,6 @@ which the search sends whenever it likes."""
 PROTECTED = tuned(PLAIN, pre_vote=True, check_quorum=True)
 """The same with PreVote and CheckQuorum."""
 
-LEASED = evolve(PROTECTED, lease_drift=0.0)
-"""The same with leases, and clocks that do not differ."""
-
 LogEntry: TypeAlias = tuple[Term, bytes]
 Post: TypeAlias = tuple[NodeId, NodeId, Message]
 """Sender, receiver, message."""
@@ -74,21 +71,6 @@ class Steady(Random):
     def random(self) -> float:
         """Return the lower bound."""
         return 0.0
-
-
-@frozen
-class Rounds:
-    """Which rounds of a leader a server received, as (term, round): they tell how time passes.
-
-    When a server has had no contact with a leader for an election timeout, every round that it
-    received was sent an election timeout ago or earlier. So a lease that counts from such a round
-    has ended.
-    """
-
-    received: tuple[Term, int] = (0, 0)
-    """The newest round that the server received."""
-    old: tuple[Term, int] = (0, 0)
-    """The newest round known to have been sent an election timeout ago, or earlier."""
 
 
 @define(eq=False)
@@ -103,7 +85,6 @@ class Local:
     log: tuple[LogEntry, ...]
     durable: tuple[LogEntry, ...]
     match: tuple[tuple[NodeId, Index], ...]
-    rounds: Rounds
 
     @property
     def leads(self) -> bool:
@@ -156,7 +137,7 @@ def digest(value: Any) -> Any:
     return value
 
 
-def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool) -> None:
+def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool) -> None:
     """Normalize the parts of the state that cannot affect future behaviour.
 
     Round numbers do make a difference with `rounds`.
@@ -171,15 +152,12 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
         for order in disk.queue
     ]
     for peer in state.peers.values():
-        peer.told = 0
+        peer.told, peer.read_lease = 0, None
         peer.contact = 0.0
         if not rounds:
             peer.since = peer.acked = peer.match_round = 0
     if not rounds:
         state.round = 0
-    if not leases:
-        for peer in state.peers.values():
-            peer.promise = float("-inf")
     state.fresh = (float("-inf"), 0)
     state.election_deadline = state.heartbeat_deadline = state.commit_notice = float("inf")
     if not state.config.tuning.check_quorum:
@@ -208,27 +186,23 @@ class Servers:
         founders: tuple[NodeId, ...],
         *,
         protected: bool = False,
-        leases: bool = False,
         rounds: bool = False,
         thrifty: bool = False,
     ) -> None:
         self.members = Members(voters=founders)
-        self._config = LEASED if leases else PROTECTED if protected else PLAIN
+        self._config = PROTECTED if protected else PLAIN
         if thrifty:
             self._config = tuned(self._config, thrifty_after=1)
-        self._leases, self._rounds = leases, rounds or leases
+        self._rounds = rounds
         self._chance = Steady()
         self._known: dict[Any, Local] = {}
 
     def boot(self, name: NodeId) -> Local:
-        """A server that has never run, and has waited for an election timeout."""
+        """A server that has never run."""
         founder = name in self.members.voters
-        new = self.restart(name, SimulatedDisk.bootstrap(self.members if founder else Members()))
-        state = fork(new.state)
-        state.heard = float("-inf")
-        return self._intern(state, fork(new.disk), new.rounds)
+        return self.restart(name, SimulatedDisk.bootstrap(self.members if founder else Members()))
 
-    def restart(self, name: NodeId, disk: SimulatedDisk, rounds: Rounds = Rounds()) -> Local:
+    def restart(self, name: NodeId, disk: SimulatedDisk) -> Local:
         """A server that starts on what its disk holds; writes under way are lost.
 
         A write that survives without being confirmed needs no separate case. It equals a write that
@@ -238,7 +212,7 @@ class Servers:
         disk.queue.clear()
         raft = Raft(name, disk.load(), self._config, now=0.0, random=self._chance)
         raft.step((), now=0.0)
-        return self._intern(raft._state, disk, rounds)
+        return self._intern(raft._state, disk)
 
     def synced(self, before: Local) -> Outcome:
         """The oldest write under way is durable."""
@@ -259,8 +233,7 @@ class Servers:
     def timeout(self, before: Local) -> Outcome:
         """The election timeout expires; for a leader, the CheckQuorum timeout."""
         alarm = "heartbeat_deadline" if before.leads else "election_deadline"
-        rounds = evolve(before.rounds, old=before.rounds.received)
-        return self._step(before, fork(before.disk), alarm=alarm, silence=True, rounds=rounds)
+        return self._step(before, fork(before.disk), alarm=alarm, silence=True)
 
     def heartbeat(self, before: Local) -> Outcome:
         """The leader's heartbeat is due."""
@@ -280,8 +253,7 @@ class Servers:
 
     def abort_transfer(self, before: Local) -> Outcome:
         """The leader has waited for its successor for an election timeout."""
-        rounds = evolve(before.rounds, old=(before.state.term, before.state.round))
-        return self._step(before, fork(before.disk), transfer_overdue=True, rounds=rounds)
+        return self._step(before, fork(before.disk), transfer_overdue=True)
 
     def change(self, before: Local, voters: tuple[NodeId, ...]) -> Outcome:
         """An operator requests these voters."""
@@ -291,11 +263,7 @@ class Servers:
     def receive(self, before: Local, post: Post) -> Outcome:
         """A message arrives."""
         sender, _, message = post
-        rounds = before.rounds
-        if self._leases and isinstance(message, AppendEntries):
-            received = max(rounds.received, (message.term, message.round))
-            rounds = evolve(rounds, received=received)
-        return self._step(before, fork(before.disk), Received(sender, message), rounds=rounds)
+        return self._step(before, fork(before.disk), Received(sender, message))
 
     def _step(
         self,
@@ -305,7 +273,6 @@ class Servers:
         alarm: str = "",
         silence: bool = False,
         transfer_overdue: bool = False,
-        rounds: Rounds | None = None,
     ) -> Outcome:
         raft = Raft.__new__(Raft)
         raft._state = state = fork(before.state)
@@ -342,19 +309,17 @@ class Servers:
             more = raft.step((EntriesApplied(applied),), now=0.0)
             assert not [each for each in more if isinstance(each, Send)]
             answers.extend((each.tag, each.index) for each in more if isinstance(each, Answer))
-        after = self._intern(state, disk, rounds or before.rounds)
+        after = self._intern(state, disk)
         _check_local(before, after)
         new_term = not before.leads or before.state.term != state.term
         return Outcome(after, tuple(sends), after.leads and new_term, tuple(answers))
 
-    def _intern(self, state: State, disk: SimulatedDisk, rounds: Rounds) -> Local:
-        _normalise(state, disk, rounds=self._rounds, leases=self._leases)
-        rounds = rounds if self._leases else Rounds()
+    def _intern(self, state: State, disk: SimulatedDisk) -> Local:
+        _normalise(state, disk, rounds=self._rounds)
         state.log.check()
         varying = ("random", "config", "because", "announced")
         key = (
             digest(disk),
-            rounds,
             *(
                 digest(getattr(state, each.name))
                 for each in attrs.fields(State)
@@ -372,7 +337,6 @@ class Servers:
                 tuple(zip(mine.terms, mine.payloads, strict=True)),
                 tuple(zip(theirs.terms, theirs.payloads, strict=True)),
                 tuple((name, peer.match) for name, peer in state.peers.items()),
-                rounds,
             )
         return known
 

@@ -6,7 +6,6 @@ from copy import deepcopy
 
 import pytest
 
-from quorum.config import Config
 from quorum.core.effects import Answer, Refuse, Send
 from quorum.core.events import Proposed, ReadRequested, Received
 from quorum.core.extensions import confirmation
@@ -114,15 +113,6 @@ def test_a_reply_waits_until_its_term_is_durable(make_group):
 
     group.sync("b")
     assert group.mail == [("b", "c", reply_to(newer))] * 2
-
-
-def test_a_reply_renews_no_lease(make_group):
-    """The follower has promised nothing."""
-    group, request = reading(make_group, Config(lease_drift=0.1))
-    before = group.nodes["a"].leased_index()
-    group.step("a", Received("b", reply_to(request)))
-
-    assert group.nodes["a"].leased_index() == before
 
 
 def test_constant_reads_do_not_delay_heartbeats(make_group):

@@ -101,7 +101,7 @@ class Client:
     reads: float
     """Chance that a call is a read."""
     leases: float
-    """Chance that a read trusts a leader's lease, where the cluster has leases."""
+    """Chance that a read trusts its server's lease, where the cluster has leases."""
     session: Session | None = None
     """The client's session, if it uses one."""
     calls: list[Call] = Factory(list)

@@ -110,7 +110,7 @@ def draw_config(random: Random) -> Config:
         Config(),
         heartbeat=heartbeat,
         election_timeout=election_timeout,
-        lease_drift=random.choice((None, 0.25)) if protections else None,
+        read_lease=random.choice((None, election_timeout / 5)) if protections else None,
         disk_grace=election_timeout * random.choice((1, 4)),
         forward=random.random() < 0.5,
         commit_delay=heartbeat * random.choice((0.0, 0.1, 1.0)),

@@ -116,10 +116,6 @@ class Invariants:
             raise Violation("Log Matching", f"{name} recovered a log that no server wrote")
         self.views[name] = View(log, term=recovered.term, members=log.members)
 
-    def crashed(self, name: NodeId) -> None:
-        """Record that a server has stopped, which ends its lease."""
-        self.views[name].lease_end = float("-inf")
-
     def wiped(self, name: NodeId, empty: SimulatedDisk) -> None:
         """Note that a stopped server has got an empty disk."""
         self.lost_disks.append((name, self.disks[name]))
@@ -173,17 +169,9 @@ class Invariants:
         """Return the highest commit index of any server at this true time."""
         return self.commits[bisect_right(self.commits, time, key=lambda pair: pair[0]) - 1][1]
 
-    def stepped(
-        self,
-        name: NodeId,
-        statistics: Statistics,
-        now: float,
-        *,
-        lease_end: float = float("-inf"),
-    ) -> None:
+    def stepped(self, name: NodeId, statistics: Statistics, now: float) -> None:
         """Compare a server's state before and after a step. Times are true times."""
         view = self.views[name]
-        view.lease_end = lease_end
         before = (view.role, view.term)
         members = view.members
         view.role, view.term, view.members = statistics.role, statistics.term, view.log.members
@@ -203,7 +191,6 @@ class Invariants:
         if view.role is Role.LEADER:
             if before != (Role.LEADER, view.term):
                 self._check_elected(name, view)
-                self._check_leases(name, now)
             elif view.members[0] > members[0]:
                 self._check_change(name, view, members, statistics.commit)
             if not view.members[1].is_voter(name) and statistics.commit >= view.members[0]:
@@ -365,16 +352,6 @@ class Invariants:
         mine = view.log.at(index)
         if view.log.last < index or (mine is not None and mine != self.committed[index]):
             raise Violation("Leader Completeness", f"{name} leads without entry {index}")
-
-    def _check_leases(self, name: NodeId, now: float) -> None:
-        """Thesis 6.4.1: while a leader holds its lease, no other server can be elected."""
-        for other, view in self.views.items():
-            if view.term < self.views[name].term and view.lease_end > now + ROUNDING:
-                raise Violation(
-                    "Leader Lease",
-                    f"{name} was elected in term {self.views[name].term} while {other}, the leader "
-                    f"of term {view.term}, held a lease for another {view.lease_end - now:.4f} s",
-                )
 
     def _check_change(
         self, name: NodeId, view: View, before: tuple[Index, Members], commit: Index

@@ -122,8 +122,6 @@ class View:
     """Up to here the server has ordered entries to be applied."""
     members: tuple[Index, Members] = (0, Members())
     match: dict[NodeId, Index] = field(factory=dict)
-    lease_end: float = float("-inf")
-    """The true time until which this leader may answer reads without a round of messages."""
 
 
 def is_quorum(members: Members, names: set[NodeId]) -> bool:

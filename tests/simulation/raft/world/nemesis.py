@@ -87,10 +87,12 @@ class Nemesis:
             case "transfer":
                 world.counts[kind] += 1
                 self._tag -= 1
+                world.count_within_lease("transfer")
                 world.post(self._leader(), TransferRequested(self._tag, node.id))
             case _:
                 world.counts[kind] += 1
                 self._tag -= 1
+                world.count_within_lease("change of members")
                 world.post(self._leader(), MembersProposed(self._tag, self._members()))
         self._later()
 

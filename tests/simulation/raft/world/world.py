@@ -161,6 +161,10 @@ class World:
             return
         node.rate = 1 + self.random.uniform(-1, 1) * self.faults.drift
         node.offset = self.random.uniform(0, 1000)
+        if node.life and self.config.read_lease:
+            self.count_within_lease("restart")
+            factor = self.random.choice((0, 0.25, 1, 1, 1, 1, 1, 2))  # the setting may be edited
+            node.config = evolve(node.config, read_lease=factor * self.config.read_lease)
         node.machine = self.workload.machine()
         node.core = Raft(
             node.id,
@@ -180,7 +184,6 @@ class World:
             return
         self.counts[because] += 1
         node.die()
-        self.observer.crashed(node.id)
         lost = len(node.disk.queue)
         for order in node.disk.crash(self.random):
             lost -= 1
@@ -221,9 +224,9 @@ class World:
         self.trace.stepped(self.now, statistics, events, effects)
         for effect in effects:
             self.observer.ordered(node.id, effect)
-        self.observer.stepped(
-            node.id, statistics, self.now, lease_end=node.true_time(statistics.lease_end)
-        )
+        self.observer.stepped(node.id, statistics, self.now)
+        if self.config.read_lease:
+            self._check_leases()
         check_bounds(core, len(self.nodes))
         self._count_leases(events, effects)
         life = node.life
@@ -237,6 +240,26 @@ class World:
             self.crash(node, "crash between effects")
         if node.life == life:
             self._set_alarm(node)
+
+    def _readers(self) -> list[Node]:
+        """Return the servers, paused ones too, whose machines may be read now without a step."""
+        return [
+            node
+            for node in self.nodes.values()
+            if node.core and node.true_time(node.core.leased_index()[1]) > self.now + ROUNDING
+        ]
+
+    def _check_leases(self) -> None:
+        """Check that no lease permits a stale read, whether or not a client reads just now."""
+        for node in self._readers():
+            if node.applied < self.observer.commit:
+                text = f"{node.id} may read at {node.applied}; {self.observer.commit} is committed"
+                raise Violation("Read lease", text)
+
+    def count_within_lease(self, what: str) -> None:
+        """Count an event if some server has a lease, to show what a run has exercised."""
+        if self._readers():
+            self.observer.counts[f"{what} within a lease"] += 1
 
     def _count_leases(self, events: list[Event], effects: list[Effect]) -> None:
         """Count lease reads: those that are answered in the step in which they arrive."""
