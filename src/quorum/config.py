@@ -84,9 +84,9 @@ class Config:
             restarts does not wait for an election timeout. Servers that have a leader refuse.
         read_lease: after `read_barrier(lease=True)`, further such reads at that server need no
             messages for this time; 0.1 suits one data centre. Commits wait for that server
-            meanwhile, and a new leader waits a quarter longer than this. If a machine's clock
-            stands still, its reads can be stale for this time afterwards. The cluster uses the
-            shortest value of all its members, so 0 or None at one server disables leases.
+            meanwhile, and a new leader waits a quarter longer than this. If a machine is suspended
+            or its clock stops, its reads can be stale for this time afterwards. The cluster uses
+            the shortest value of all its members, so 0 or None at one server disables leases.
         forward: a follower forwards commands to the leader instead of refusing them with
             `NotLeader`. This is simpler for callers, but a lost message makes the outcome of their
             commands `Indeterminate`. `open_replica` always enables it.

@@ -19,8 +19,8 @@ def _test(name):
     return Scenario("lease", name)
 
 
-def _seeds(first=1, faults=WITHIN_LEASES):
-    return Seeds("Read lease", {"config": LEASES, "faults": faults, "steps": 800}, first)
+def _seeds(faults=WITHIN_LEASES):
+    return Seeds("Read lease", {"config": LEASES, "faults": faults, "steps": 800})
 
 
 @broken(_test("a_lease_counts_from_the_beginning_of_its_read"))

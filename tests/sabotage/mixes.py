@@ -28,10 +28,11 @@ LEASES = Config(read_lease=0.4, tail_entries=2, tuning=Tuning(snapshot_entries=4
 """Leases that are long enough for most faults to fall within one."""
 
 WITHIN_LEASES = Faults(
-    timed=(*("crash", "transfer", "partition") * 2, "members", "pause", "wiped disk"),
+    timed=(*("crash", "transfer", "members") * 2, "partition", "pause", "wiped disk"),
     loss=0.02,
     delay=0.1,
     drift=0.11,
+    within_leases=True,
 )
 """All that can happen to a holder or its leader, with clock rates just within the bound."""
 

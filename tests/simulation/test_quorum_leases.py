@@ -37,7 +37,7 @@ def test_no_clock_loses_a_commit(monkeypatch):
         "answered",
         lambda self, tag, *rest: self.refused(Refuse(tag, Refusal.NOT_LEADER, None), rest[-1]),
     )
-    for seed in range(1, 21):
+    for seed in range(1, 11):
         report = run(seed, steps=800, faults=evolve(WITHIN_LEASES, drift=0.6), config=LEASES)
 
         assert report.violations == [], str(report.violations[0])

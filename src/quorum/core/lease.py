@@ -19,7 +19,8 @@ the committed length in its log, and no shorter one follows there while the leas
 
 - **Clocks** need not agree, but none may run over `CLOCK_RATIO_MAX` times as fast as another.
   Otherwise a read can be stale. No clock can lose a commit, because leases only delay commits, and
-  elections know nothing of them.
+  elections know nothing of them. If a machine may be suspended, give the core a clock that counts
+  that time, such as `CLOCK_BOOTTIME`.
 - **Restarts and transfers** need no exception, and nothing is saved. A holder that restarts has no
   lease. A leader that restarts has forgotten the holders, but can lead only in a new term, where
   rule 1 holds. That goes for a sole voter too, whose learners may hold leases.
@@ -27,6 +28,7 @@ the committed length in its log, and no shorter one follows there while the leas
   its name, it acknowledges nothing more, so commits wait until its lease ends.
 - **A holder that fails** delays commits once, because rule 3 denies it the next lease.
 - **A snapshot** from the leader raises the commit index, so rule 4 waits until it is restored.
+- **A recovered cluster** is a new one. Its leader switches leases on again.
 
 Rule 1 resembles LeaseGuard (Davis et al., 2025), and rules 2 to 4 resemble "Paxos Quorum Leases"
 (Moraru et al., SoCC 2014). The lease of thesis 6.4.1 would help only the leader.
@@ -124,7 +126,8 @@ def grantable_length(state: State) -> float:
 def update_length(state: State) -> None:
     """Rule 5: on the leader, append the length that the members want, once no lease is left."""
     members, wanted = state.log.members, _wanted_length(state)
-    if wanted == members.read_lease or state.holders or state.now < lease_end(state):
+    _, own_end = state.lease
+    if wanted == members.read_lease or state.holders or state.now < own_end:
         return
     if state.is_settled and not members.joint and not state.is_handing_over:
         append_configuration(state, evolve(members, read_lease=wanted))

@@ -46,7 +46,7 @@ class LeaseReads:
     def stepped(self) -> None:
         """Discard the cached answer, renew the budget and publish the lease, after each step."""
         self._reads = 0
-        if self.publish is not None and not self._closed:
+        if self.publish is not None:
             self.publish(self._core.leased_index()[1])
 
     def close(self) -> None:

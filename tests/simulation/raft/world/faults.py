@@ -52,6 +52,8 @@ class Faults:
     """Mean election timeouts between two timed faults."""
     in_parts: bool = False
     """True if each message with commands is so large that both ends notice its first part."""
+    within_leases: bool = False
+    """True if each timed fault comes just after all servers have asked for a lease."""
 
     @classmethod
     def draw(cls, random: Random) -> Faults:

@@ -10,7 +10,7 @@ from itertools import combinations
 
 from attrs import define, evolve
 
-from quorum.core.events import Event, MembersProposed, Received, TransferRequested
+from quorum.core.events import Event, MembersProposed, ReadRequested, Received, TransferRequested
 from quorum.core.messages import Forward, Kind, Members, NodeId
 from quorum.storage import new_server_id
 from tests.simulation.raft.world.faults import Faults
@@ -40,7 +40,31 @@ class Nemesis:
     def _later(self) -> None:
         world = self.world
         mean = world.config.election_timeout * world.faults.interval
-        world.after(world.random.expovariate(1 / mean), self._strike)
+        act = self._ask_for_leases if world.faults.within_leases else self._strike
+        world.after(world.random.expovariate(1 / mean), act)
+
+    def _ask_for_leases(self) -> None:
+        world = self.world
+        for node in world.nodes.values():
+            self._tag -= 1
+            world.post(node, ReadRequested(self._tag, lease=True))
+        world.after(6 * (world.pace.network + world.pace.turn), self._strike_within_leases)
+
+    def _strike_within_leases(self) -> None:
+        """Often cut a holder off first. If it hears what happens, it stops reading anyway."""
+        world = self.world
+        if self.active and (readers := world.readers()) and world.random.random() < 0.5:
+            holder = world.random.choice(readers).id
+            self._cut_off(holder)
+            world.after(2 * world.config.election_timeout, self._heal, self._partition)
+        self._strike()
+
+    def _cut_off(self, name: NodeId) -> None:
+        world = self.world
+        self._partition += 1
+        world.network.heal()
+        world.network.isolate([name], list(world.nodes))
+        world.trace.note(world.now, "", f"partition: {name} is cut off", cuts=world.network.cuts)
 
     def _strike(self) -> None:
         if not self.active:
@@ -73,12 +97,7 @@ class Nemesis:
                 world.after(patience * random.expovariate(0.3), self._heal, self._partition)
             case "leader cut off":
                 world.counts[kind] += 1
-                self._partition += 1
-                world.network.heal()
-                leader = self._leader().id
-                world.network.isolate([leader], list(world.nodes))
-                cuts = world.network.cuts
-                world.trace.note(world.now, "", f"partition: {leader} is cut off", cuts=cuts)
+                self._cut_off(self._leader().id)
                 world.after(patience * random.expovariate(0.3), self._heal, self._partition)
             case "wiped disk":
                 self._wipe(node)

@@ -241,7 +241,7 @@ class World:
         if node.life == life:
             self._set_alarm(node)
 
-    def _readers(self) -> list[Node]:
+    def readers(self) -> list[Node]:
         """Return the servers, paused ones too, whose machines may be read now without a step."""
         return [
             node
@@ -251,14 +251,14 @@ class World:
 
     def _check_leases(self) -> None:
         """Check that no lease permits a stale read, whether or not a client reads just now."""
-        for node in self._readers():
+        for node in self.readers():
             if node.applied < self.observer.commit:
                 text = f"{node.id} may read at {node.applied}; {self.observer.commit} is committed"
                 raise Violation("Read lease", text)
 
     def count_within_lease(self, what: str) -> None:
         """Count an event if some server has a lease, to show what a run has exercised."""
-        if self._readers():
+        if self.readers():
             self.observer.counts[f"{what} within a lease"] += 1
 
     def _count_leases(self, events: list[Event], effects: list[Effect]) -> None:
