@@ -37,7 +37,7 @@ UNITS = (
     (r"bytes_per_second", "bytes per second"),
     (r"bytes\w*: int", "bytes"),
     (r"_rate", "per second"),
-    (r"(priority|share|ratio|mult|factor|fraction)\w*: float", "factor"),
+    (r"(priority|share|drift|ratio|mult|factor|fraction)\w*: float", "factor"),
     (r": float|_ttl: int", "seconds"),
     (r": int", "number"),
     (r": bool", "boolean"),

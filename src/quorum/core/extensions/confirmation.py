@@ -15,7 +15,7 @@ reads use AppendEntries, which they share with the writes of their step.
 
 from __future__ import annotations
 
-from quorum.core import lease, reads, transfer
+from quorum.core import reads, transfer
 from quorum.core.events import Event, ReadRequested, Received
 from quorum.core.extensions import identity
 from quorum.core.messages import ConfirmLeader, ConfirmReply, NodeId, ServerId
@@ -52,8 +52,7 @@ def is_current(state: State, event: Received) -> bool:
 def needs_only_a_round(state: State, read: ReadRequested) -> bool:
     """Return whether this is a linearizable read for which the leader can send a round at once."""
     return (
-        not read.max_age
-        and not (read.lease and state.now < lease.lease_end(state))
+        not (read.lease or read.max_age)
         and state.leader == state.id
         and state.commit >= state.term_start
         and len(state.log.members.voters) > 1
