@@ -75,7 +75,7 @@ def hard_state_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None, term=0))
 
 
-@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=333))
+@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=366))
 def vote_and_term_in_two_writes(patch):
     """Writes the vote before the term: a crash between them leaves a new vote in an old term."""
     crash = SimulatedDisk.crash

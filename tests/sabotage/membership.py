@@ -210,7 +210,7 @@ def nothing_sent_when_compacted(patch):
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(Seeds("Liveness", first=365))
+@broken(Seeds("Liveness", first=376))
 def lost_snapshot_awaited(patch):
     """A server waits for ever for a snapshot that was lost in transit."""
     handle = snapshots.on_snapshot_sent

@@ -261,7 +261,7 @@ def no_window(patch):
     patch.setattr(Progress, "ready", sabotaged)
 
 
-@broken(Seeds("Exactly once|Linearizability", first=159))
+@broken(Seeds("Exactly once|Linearizability", first=240))
 def forwarded_twice(patch):
     """A server appends what a follower passes on once more when the message comes twice."""
     handle = forwarding.on_forward
@@ -277,7 +277,7 @@ def forwarded_twice(patch):
     Seeds(
         "Log Matching|No exception|Persistence|Acknowledgement|Leader",
         {"faults": CRASHES},
-        first=106,
+        first=128,
     )
 )
 def old_tail_kept_on_disk(patch):
