@@ -26,7 +26,7 @@ def one_majority_commits(patch):
     def sabotaged(members, values, absent):
         return reached(evolve(members, outgoing=()), values, absent)
 
-    patch.setattr(replication, "reached", sabotaged)
+    patch.setattr("quorum.core.state.reached", sabotaged)
 
 
 @broken(Seeds("Election", {"faults": CHANGES}))
@@ -210,7 +210,7 @@ def nothing_sent_when_compacted(patch):
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(Seeds("Liveness", first=365))
+@broken(Seeds("Liveness", first=376))
 def lost_snapshot_awaited(patch):
     """A server waits for ever for a snapshot that was lost in transit."""
     handle = snapshots.on_snapshot_sent

@@ -4,10 +4,9 @@ The thesis uses heartbeats for this step, but needs only one fact from them: aft
 majority was still in the leader's term. Terms never fall, and a newer leader needs the vote of one
 of these servers. So no newer leader existed when the read began.
 
-`ConfirmLeader` asks for just this fact. The follower compares terms, and changes nothing. Its
-answer promises nothing about the future, so it renews no lease. Heartbeats go on as usual and are
-numbered in the same sequence of rounds. So if a `ConfirmLeader` or its reply is lost, the next
-heartbeat confirms the read.
+`ConfirmLeader` asks for just this fact. The follower compares terms, and changes nothing.
+Heartbeats go on as usual and are numbered in the same sequence of rounds. So if a `ConfirmLeader`
+or its reply is lost, the next heartbeat confirms the read.
 
 Such a round changes no term, role, log or commit index. If one of its events is alone in a step
 and no timer is due, there is nothing to replicate, persist or apply: the step is *short*. All other
