@@ -11,7 +11,7 @@ from quorumkit import event_log
 
 def _add_prefix(record: logging.LogRecord) -> bool:
     """Name the source of a line, because many programs do not show the logger's name."""
-    if hasattr(record, "event"):
+    if hasattr(record, "event") and not record.msg.startswith("Raft: "):  # it may be forwarded
         prefix = "Raft: node " if record.msg.startswith("%(server)s") else "Raft: "
         record.msg = prefix + record.msg
     return True

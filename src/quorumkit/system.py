@@ -11,11 +11,12 @@ import select
 import signal
 import socket
 import sys
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from io import TextIOWrapper
+from math import isclose
 from pathlib import Path
-from threading import TIMEOUT_MAX, Lock
+from threading import TIMEOUT_MAX, Lock, current_thread, main_thread
 from time import monotonic
 from typing import Final, Generic, TypeVar
 from weakref import WeakSet
@@ -54,17 +55,38 @@ _WINSOCK_ERRORS: Final = range(10_000, 12_000)
 _SEEKING: Final = Lock()
 """Makes a seek and the following read or write one step, on a system without `pread`."""
 
+DEFAULT_SWITCH_SECONDS: Final = 0.005
 SWITCH_SECONDS: Final = 0.0002
-"""See `switch_threads_often`. Python's default is 5 ms."""
+
+_SWITCHING: Final[list[None]] = []
+"""One item for each server that uses the shortened interval. Any thread may change a list."""
 
 
 def switch_threads_often() -> None:
     """Let a thread that computes, as for a snapshot, delay the event loop only briefly.
 
     After each system call the loop waits for the interpreter's lock for up to one switch interval.
-    That belongs to the whole process, so only our own programs call this, and never the library.
+    That belongs to the whole process, so only our own programs shorten it for good.
     """
     sys.setswitchinterval(SWITCH_SECONDS)
+
+
+@contextmanager
+def switching_often_in_thread() -> Iterator[None]:
+    """Shorten the interval for a server outside the main thread, unless the application set one."""
+    is_default = isclose(sys.getswitchinterval(), DEFAULT_SWITCH_SECONDS)
+    if current_thread() is main_thread() or not (is_default or _SWITCHING):
+        yield
+        return
+    _SWITCHING.append(None)
+    if is_default:
+        switch_threads_often()
+    try:
+        yield
+    finally:
+        _SWITCHING.pop()
+        if not _SWITCHING and isclose(sys.getswitchinterval(), SWITCH_SECONDS):
+            sys.setswitchinterval(DEFAULT_SWITCH_SECONDS)
 
 
 def describe_errno(number: int) -> str:
@@ -180,7 +202,13 @@ def _sync_drive(descriptor: int, full_sync: int) -> None:
         os.fsync(descriptor)
 
 
-def lock_file(path: Path) -> ExitStack:
+class FileLock(ExitStack):
+    """A locked file. A child process that gets `descriptor` shares the lock, except on Windows."""
+
+    descriptor: int
+
+
+def lock_file(path: Path) -> FileLock:
     """Lock a file, which is created if needed, until the result is closed or the process ends.
 
     Raises:
@@ -188,7 +216,8 @@ def lock_file(path: Path) -> ExitStack:
         OSError: it cannot be opened.
 
     """
-    with ExitStack() as held:
+    descriptor = -1
+    with FileLock() as held:
         if fcntl is not None:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
             held.callback(os.close, descriptor)
@@ -200,7 +229,9 @@ def lock_file(path: Path) -> ExitStack:
                 held.enter_context(filelock.FileLock(path, timeout=0, thread_local=False))
             except filelock.Timeout:
                 raise BlockingIOError(errno.EAGAIN, "the file is locked", str(path)) from None
-        return held.pop_all()
+        lock = held.pop_all()
+    lock.descriptor = descriptor
+    return lock
 
 
 # Sockets.

@@ -45,6 +45,7 @@ from quorum.trio.backup_file import write_backup
 from quorumkit.addresses import address_list
 from quorumkit.dialler.on_trio import OpenStream
 from quorumkit.errors import reason_of
+from quorumkit.nursery import background_tasks
 from quorumkit.system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")
@@ -83,6 +84,8 @@ class OpenClient:
     """The driver with which a facade makes its calls outside the trio thread."""
     own_server: str | None = None
     """The server that `serve_and_connect` runs on this machine."""
+    keep_own_server: Callable[[], Awaitable[None]] | None = None
+    """The task with which a forked process keeps that server running."""
 
     def new_core(self) -> ClientCore:
         """Return the core for a driver."""
@@ -97,13 +100,18 @@ class OpenClient:
     @asynccontextmanager
     async def connect_again(self) -> AsyncIterator[Client]:
         """Return another client with the same settings, for a forked process."""
-        async with connect(
-            self.servers,
-            self.state_type,
-            tls=self.tls,
-            timeout=self.timeout,
-            open_stream=self.open_stream,
-        ) as client:
+        async with (
+            connect(
+                self.servers,
+                self.state_type,
+                tls=self.tls,
+                timeout=self.timeout,
+                open_stream=self.open_stream,
+            ) as client,
+            background_tasks() as nursery,
+        ):
+            if self.keep_own_server is not None:
+                nursery.start_soon(self.keep_own_server)
             client._shared.own_server = self.own_server  # noqa: SLF001 - of this module
             yield client
 
@@ -209,7 +217,7 @@ class Client:
     async def is_ready(self) -> bool:
         """Return whether this machine's server is ready; answer a readiness probe with this.
 
-        That is the server of `serve_and_connect`, whichever worker runs it; see `Server.is_ready`.
+        That is the server of `serve_and_connect`; see `Server.is_ready`.
         A client of `connect` has none, and is ready if any server is.
         """
         shared = self._shared

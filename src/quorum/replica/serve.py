@@ -15,7 +15,7 @@ from quorum.core.messages import NodeId
 from quorum.log import log_event
 from quorum.net.tls import Tls
 from quorum.replica.replica import Replica, open_replica
-from quorum.settings import load_settings
+from quorum.settings import Settings, load_settings
 from quorum.trio.server import handing_over
 from quorumkit.nursery import background_tasks
 
@@ -97,6 +97,19 @@ async def serve(
         raft=raft,
         tls=tls,
     )
+    async with serve_with(state, settings, timeout, exit_on_failure=exit_on_failure) as replica:
+        yield replica
+
+
+@asynccontextmanager
+async def serve_with(
+    state: S,
+    settings: Settings,
+    timeout: float | None = None,  # noqa: ASYNC109 - it limits each call, not this function
+    *,
+    exit_on_failure: bool = False,
+) -> AsyncIterator[Replica[S]]:
+    """Do the same as `serve`, with settings that are already loaded."""
     await settings.check_protection()
     parts, was_cancelled = settings.parts(await_founders=True), False
     try:
@@ -111,7 +124,12 @@ async def serve(
     except Exception as error:
         # The server has failed and cancelled the block; the block did not raise.
         if was_cancelled and exit_on_failure:
-            text = "%(server)s has failed, and ends its process: %(error)s"
-            log_event(ERROR, "exiting", text, server=settings.name, error=str(error))
-            os.kill(os.getpid(), signal.SIGTERM)
+            exit_after_failure(settings.name, error)
         raise
+
+
+def exit_after_failure(name: NodeId, error: Exception) -> None:
+    """Log a server's failure, and ask this process to end."""
+    text = "%(server)s has failed, and ends its process: %(error)s"
+    log_event(ERROR, "exiting", text, server=name, error=str(error))
+    os.kill(os.getpid(), signal.SIGTERM)

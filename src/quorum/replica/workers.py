@@ -1,80 +1,156 @@
 """One server for all worker processes of a machine, as under `uvicorn --workers 4`.
 
-A directory and a port belong to one process. So the workers compete for a lock file, and the winner
-runs the server. All of them, including the winner, use the cluster as clients, so a program behaves
-in the same way in each worker.
+A directory and a port belong to one process, which `quorum.process` starts. All workers use the
+cluster as clients, so a program behaves in the same way in each of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-import trio
-
+from quorum.config import Config
+from quorum.core.messages import NodeId
 from quorum.errors import ConfigError
-from quorum.net.tls import choose_tls
-from quorum.objects.replicated_object import identity_of_object
+from quorum.net.tls import Tls, choose_tls
+from quorum.objects.replicated_object import Replicated
+from quorum.objects.running import serving
+from quorum.process.plan import NoProcess, Plan, make_plan
+from quorum.process.worker import Worker
 from quorum.remote.client import TIMEOUT, Client, connect
-from quorum.replica.serve import serve
+from quorum.replica.description import describe
+from quorum.replica.serve import exit_after_failure, serve_with
 from quorum.settings import Settings, load_settings
-from quorum.storage.disk import RealDisk
 from quorumkit.addresses import WILDCARDS, format_address, parse_address
-from quorumkit.nursery import background_tasks
-from quorumkit.system import lock_file
-
-LOCK_FILE: Final = "workers.lock"
-
-STANDBY_SECONDS: Final = 0.25
-"""Seconds between a worker's attempts to get the lock, which is free once its holder has ended."""
+from quorumkit.nursery import shielded_tasks
 
 
 @asynccontextmanager
 async def serve_and_connect(
     state: object,
     *,
+    name: NodeId | None = None,
+    directory: str | Path | None = None,
+    members: Mapping[NodeId, str] | str | None = None,
+    listen: str | None = None,
+    join: Iterable[str] | str | None = None,
+    secret: str | None = None,
+    secret_file: str | Path | None = None,
+    insecure: bool | None = None,
+    cluster: str | None = None,
+    raft: Config | None = None,
+    tls: Tls | None = None,
+    file: str | Path | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
     exit_on_failure: bool = False,
-    **settings: Any,
 ) -> AsyncIterator[Client]:
     """Use this in place of `serve` where several processes have the same settings.
 
-    One of the processes runs the server. When it ends or crashes, another one takes the server
-    over. Each process gets a client, as from `connect`: it has `do`, `read` and `watch`, but no
-    `peek`, and its queries are methods of the class, not lambdas. Its calls also succeed through
-    other machines, so let a rollout wait for its `is_ready`.
+    These workers share one server, which has a process of its own and ends after the last of them.
+    That process imports the module of the class. Where it cannot, as for a class in `__main__`, one
+    worker runs the server and logs a warning; see `docs/guides/web.md`.
+
+    Each worker gets a client, as from `connect`: it has `do`, `read` and `watch`, but no `peek`,
+    and its queries are methods of the class, not lambdas. Its calls also succeed through other
+    machines, so let a rollout wait for its `is_ready`.
 
     Args:
         state: a new object whose class marks its commands.
+        name, directory, members, listen, join, cluster, raft, file: as for `serve`. They may come
+            from variables such as `QUORUM_NAME`, too. The port must not be 0.
+        secret, secret_file, insecure, tls: as for `serve`. The client uses them as well.
         timeout: seconds after which a call without success fails.
-        exit_on_failure: see `serve`.
-        settings: the other arguments of `serve`. They may come from variables such as
-            `QUORUM_NAME`, too.
+        exit_on_failure: see `serve`. The oldest worker gets the server's error, and the signal.
 
     Raises:
         ConfigError: a setting is missing or invalid.
         QuorumError: see `serve`, which has the other errors.
 
     """
-    found = load_settings(default_cluster=type(state).__name__.lower(), **settings)
-    if parse_address(found.listen)[1] == 0:
+    settings = load_settings(
+        file,
+        default_cluster=type(state).__name__.lower(),
+        name=name,
+        directory=directory,
+        members=members,
+        listen=listen,
+        join=join,
+        secret=secret,
+        secret_file=secret_file,
+        insecure=insecure,
+        cluster=cluster,
+        raft=raft,
+        tls=tls,
+    )
+    async with _open_worker(state, settings, timeout, exit_on_failure=exit_on_failure) as client:
+        yield client
+
+
+@asynccontextmanager
+async def _open_worker(
+    state: object, settings: Settings, seconds: float, *, exit_on_failure: bool
+) -> AsyncIterator[Client]:
+    if parse_address(settings.listen)[1] == 0:
         raise ConfigError(
             "the workers cannot find a server that has no fixed port: give one, for example with "
             "`listen='127.0.0.1:7000'`"
         )
-    identity_of_object(state)  # read the files now: this worker may serve after they were replaced
-    tls = choose_tls(found.tls, found.secret, found.secret_file)
-    open_server = partial(serve, state, exit_on_failure=exit_on_failure, **settings)
+    tls = choose_tls(settings.tls, settings.secret, settings.secret_file)
+    machine = Replicated(state)
+    plan = _plan(machine, settings)
+
+    async def keep_server(worker: Worker) -> None:
+        try:
+            await worker.run()
+        except Exception as error:
+            is_failure = worker.may_begin.is_set() and not isinstance(error, NoProcess)
+            if exit_on_failure and is_failure:
+                exit_after_failure(settings.name, error)
+            raise
+
+    async def keep_server_in_fork() -> None:
+        # A fork that cannot start the server, such as one of another user, relies on its parent.
+        with suppress(NoProcess, PermissionError):
+            await keep_server(Worker(settings, plan))
+
+    worker = Worker(settings, plan, fallback=partial(serve_with, state, settings))
     state_type = getattr(state, "__orig_class__", type(state))
-    await trio.to_thread.run_sync(RealDisk().make_directory, found.directory)
-    async with background_tasks() as nursery:
-        await nursery.start(_serve_when_free, found.directory, open_server)
-        async with connect(_servers(found), state_type, tls=tls, timeout=timeout) as client:
-            client._shared.own_server = _own_server(found)  # noqa: SLF001 - of this package
-            yield client
+    async with shielded_tasks() as nursery:
+        nursery.start_soon(keep_server, worker)
+        await worker.may_begin.wait()
+        async with connect(_servers(settings), state_type, tls=tls, timeout=seconds) as client:
+            shared = client._shared  # noqa: SLF001 - of this package
+            shared.own_server, shared.keep_own_server = _own_server(settings), keep_server_in_fork
+            with serving(machine.holds):
+                yield client
+
+
+def _plan(machine: Replicated[Any], settings: Settings) -> Plan | NoProcess:
+    description = describe(machine)
+    open_server = partial(_serve_if_equal, machine.state, settings, description)
+    try:
+        return make_plan(open_server, settings, description)
+    except NoProcess as reason:
+        return reason
+
+
+def _serve_if_equal(
+    state: object, settings: Settings, expected: dict[str, object]
+) -> AbstractAsyncContextManager[object]:
+    """Open the server in its new process, unless that would compute other results."""
+    try:
+        found = describe(Replicated(state))
+    except Exception as error:
+        raise NoProcess(f"a new process cannot use its class: {error}") from error
+    for subject in expected | found:
+        if found.get(subject) != expected.get(subject):
+            raise NoProcess(
+                f"{subject} differs in a new process, which only imports the module of the class"
+            )
+    return serve_with(state, settings)
 
 
 def _own_server(settings: Settings) -> str:
@@ -89,34 +165,3 @@ def _servers(settings: Settings) -> list[str]:
     if settings.name not in settings.members or parse_address(settings.listen)[0] not in WILDCARDS:
         addresses.append((settings.name, settings.listen))  # its entry in `members` may be outdated
     return [f"{name}={address}" for name, address in addresses] + list(settings.join)
-
-
-async def _serve_when_free(
-    directory: Path,
-    open_server: Callable[[], AbstractAsyncContextManager[object]],
-    *,
-    task_status: trio.TaskStatus[None],
-) -> None:
-    """Run the server as soon as no other worker does, until cancelled.
-
-    If this worker gets the lock at once, it reports its start only when the server runs. So a
-    mistake in the settings is raised before the `async with` block begins.
-    """
-    lock = _try_lock(directory)
-    if lock is None:
-        task_status.started()
-        task_status = trio.TASK_STATUS_IGNORED
-    while lock is None:
-        await trio.sleep(STANDBY_SECONDS)
-        lock = _try_lock(directory)
-    with lock:
-        async with open_server():
-            task_status.started()
-            await trio.sleep_forever()
-
-
-def _try_lock(directory: Path) -> ExitStack | None:
-    try:
-        return lock_file(directory / LOCK_FILE)
-    except BlockingIOError:
-        return None

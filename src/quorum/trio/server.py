@@ -62,7 +62,7 @@ from quorum.trio.upgrade import upgrade
 from quorumkit.addresses import WILDCARDS, parse_address
 from quorumkit.certificates import CertificateExpiry
 from quorumkit.nursery import background_tasks
-from quorumkit.system import require_trio
+from quorumkit.system import require_trio, switching_often_in_thread
 
 T = TypeVar("T")
 
@@ -708,7 +708,7 @@ async def open_server(
         loop.pending.timeout, stored = timeout, loop.core.snapshot_mark
         async with trio.open_nursery() as nursery:
             try:
-                with trio.CancelScope() as block:
+                with switching_often_in_thread(), trio.CancelScope() as block:
                     await loop.start(nursery, stop=block.cancel)
                     seconds = max(NO_LEADER_SECONDS_MIN, 10 * config.election_timeout)
                     server = Server(loop)

@@ -16,7 +16,7 @@ Other databases are not affected. The guide is `docs/sqlite.md`.
 
 from __future__ import annotations
 
-from quorum_sqlite.child import serve
+from quorum_sqlite.embedded import serve
 from quorum_sqlite.extension import load_extension
 from quorum_sqlite.names import declare
 from quorum_sqlite.protocol import OutcomeUnknown

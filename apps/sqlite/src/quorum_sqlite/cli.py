@@ -18,23 +18,18 @@ import os
 import signal
 import sqlite3
 import sys
-from argparse import SUPPRESS, ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from quorum import QuorumError
-from quorum.monitoring import serve_monitoring
 from quorum.settings import Settings, load_settings
-from quorum_sqlite.child import STARTED
 from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
-from quorum_sqlite.server import open_database
+from quorum_sqlite.process import open_monitored
 from quorumkit.addresses import parse_address
-from quorumkit.nursery import background_tasks
-
-PARENT_CHECK_SECONDS: Final = 0.2
 
 STARTUP: Final = Path(__file__).with_name("startup")
 """Has the files that load the extension into Python and into SQLite's shell."""
@@ -88,23 +83,8 @@ def _settings(options: Namespace) -> Settings:
 
 async def _serve(settings: Settings, options: Namespace) -> None:
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        async with (
-            open_database(settings, options.database) as server,
-            background_tasks() as nursery,
-        ):
-            if options.http is not None:
-                await nursery.start(serve_monitoring, server, options.http)
-            if options.parent is not None:
-                nursery.start_soon(_end_with, options.parent)
-                sys.stdout.write(STARTED)
-                sys.stdout.flush()
+        async with open_monitored(settings, options.database, options.http):
             await anext(signals)
-
-
-async def _end_with(parent: int) -> None:
-    while os.getppid() == parent:  # noqa: ASYNC110 - there is no portable event for this
-        await trio.sleep(PARENT_CHECK_SECONDS)
-    signal.raise_signal(signal.SIGTERM)
 
 
 def _parser() -> ArgumentParser:
@@ -126,7 +106,6 @@ def _parser() -> ArgumentParser:
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--config", dest="file", type=Path, help="TOML, also for TLS and Raft; see `quorum.serve`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
-    add("--parent", type=int, help=SUPPRESS)  # the process that has called `quorum_sqlite.serve`
 
     add = commands.add_parser("run", help="run an unedited Python program, or sqlite3").add_argument
     text = "a name that must never become a local database; may be repeated"

@@ -50,7 +50,7 @@ SOCKET_PATH_BYTES_MAX: Final = 100
 @asynccontextmanager
 async def open_database(settings: Settings, database: Path | None) -> AsyncIterator[quorum.Server]:
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
-    _check_directory(settings.directory)
+    check_directory(settings.directory)
     await settings.check_protection()
     if database is not None:
         _prepare_name(database, settings.directory)
@@ -93,7 +93,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
                     await server.transfer_leadership()
 
 
-def _check_directory(directory: Path) -> None:
+def check_directory(directory: Path) -> None:
     """Refuse a database of another kind, before anything in it is changed."""
     if directory.is_file():
         raise quorum.ConfigError(
