@@ -237,7 +237,7 @@ async def test_a_holder_that_is_paused_before_its_first_renewal_learns_why(autoj
         async with cluster.nodes["c1"].keep(WORKERS, LLAMA, exclusive=True) as kept:
             autojump_clock.jump(TTL)
             reason = kept.lost
-    assert reason.endswith("this process was paused or busy")
+    assert "this process was paused or busy. A longer `ttl=`" in reason
 
 
 async def test_a_delayed_attempt_does_not_undo_a_later_one(autojump_clock, cluster):

@@ -10,10 +10,6 @@ LEFT_OUT = {
             "causes elections and the second slows all writes, so the orders are read in pages, "
             "and each worker has one watcher."
         ),
-        (
-            "Servers of `serve_and_connect`. A busy worker would slow the whole cluster, so the "
-            "servers are those of `quorum serve`."
-        ),
     ],
     "sqlite": [],
     "registry": [],

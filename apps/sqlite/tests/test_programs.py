@@ -6,7 +6,7 @@ import re
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import httpx
 import psutil
@@ -55,11 +55,48 @@ def test_the_server_ends_with_a_killed_application(tmp_path):
     wait_until(has_ended)
 
 
-def test_a_server_that_cannot_start_says_why(tmp_path, capfd):
-    """The block is not entered."""
-    with pytest.raises(ChildProcessError), quorum_sqlite.serve(directory=tmp_path, members="ann"):
-        pytest.fail("the block has begun")
-    assert "name is missing" in capfd.readouterr().err
+def test_a_server_that_cannot_start_says_why(tmp_path):
+    """The block is not entered. Only the server's process finds the second mistake."""
+    for settings, reason in (
+        ({"members": "ann"}, "name is missing"),
+        ({"database": tmp_path / "shop.db"}, "must be a file outside"),
+    ):
+        opening = quorum_sqlite.serve(directory=tmp_path, **settings)
+        with pytest.raises(ChildProcessError, match=reason), opening:
+            pytest.fail("the block has begun")
+
+
+@pytest.mark.parametrize("is_marked", [True, False])
+def test_a_bundle_does_not_start_itself_again_and_again(tmp_path, is_marked):
+    """One that looks exactly like Python is started once more. Both say what to do."""
+    program = tmp_path / "python-shop"
+    program.write_text(
+        f"#!{sys.executable}\nimport os, sys, quorum_sqlite\nsys.executable = __file__\n"
+        f"if {is_marked}: sys.frozen = True\n"
+        "print(copy := os.environ.get('COPY', '') + 'x'); os.environ['COPY'] = copy\n"
+        "if len(copy) < 4:\n    with quorum_sqlite.serve(directory=copy): pass"
+    )
+    program.chmod(0o755)
+    done = subprocess.run(
+        [program], cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE, check=False
+    )
+    assert len(done.stdout.split()) == (1 if is_marked else 2)
+    assert "Run `quorum-sqlite serve`" in done.stderr
+
+
+def test_workers_share_a_server_which_is_started_again_if_it_is_killed(tmp_path, caplog):
+    """The worker that has started it leaves first."""
+    others = set(psutil.Process().children())
+    with ExitStack() as first:
+        first.enter_context(quorum_sqlite.serve(directory=tmp_path))
+        (server,) = set(psutil.Process().children()) - others
+        with quorum_sqlite.serve(directory=tmp_path):
+            first.close()
+            with closing(sqlite3.connect(tmp_path, timeout=PATIENCE)) as db:
+                db.execute("CREATE TABLE t AS SELECT 7")
+                server.kill()
+                wait_until(lambda: "has lost its process" in caplog.text)
+                assert db.execute("SELECT * FROM t").fetchall() == [(7,)]
 
 
 @pytest.mark.parametrize("file", ["data", "data/state/database-1.sqlite"])

@@ -50,7 +50,7 @@ RELEASE_SECONDS: Final = 2.0
 """The time that the end of a block waits for the removal of its row. Otherwise the row expires."""
 ROWS_PER_REQUEST_MAX: Final = 2000
 """A client with more rows renews them in several requests, because the size of one is limited."""
-PAUSED: Final = "this process was paused or busy"
+PAUSED: Final = "this process was paused or busy. A longer `ttl=` of the table outlasts that"
 """The reason for a late renewal if no request has failed."""
 REMOVED: Final = "it has expired, or a command has removed it"
 

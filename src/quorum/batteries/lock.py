@@ -85,6 +85,9 @@ RETRY_SECONDS: Final = 0.25
 RELEASE_SECONDS: Final = 1.0
 """Seconds for which the end of a block waits for the release, before that moves to a task."""
 
+PAUSE_SECONDS_MIN: Final = 0.25
+"""A renewal that begins so late shows that the holder's own process did not let it run."""
+
 
 class LeaseLost(QuorumError):
     """The lease could not be renewed in time: the block was cancelled, others may have the lock."""
@@ -99,6 +102,8 @@ class Token(int, Leased):
 
     def __init__(self, number: int, deadline: float = inf) -> None:  # noqa: ARG002 - for `__new__`
         Leased.__init__(self, deadline)
+        self._renewal_due, self._renewal_began = inf, inf
+        self._why_ended = ""
 
     def __reduce__(self) -> tuple[type[int], tuple[int]]:
         return int, (int(self),)
@@ -111,9 +116,30 @@ class Token(int, Leased):
         """
         if not self.seconds_left():
             raise LeaseLost(
-                f"the lock with token {self} was released or taken, or its lease could not be "
-                f"renewed in time: another holder may be running: begin again"
+                f"the lock with token {self} {self._why_ended or self._explain_end()}. Another "
+                f"holder may be running: begin again"
             )
+
+    def end(self) -> None:
+        """Let `check` raise from now on."""
+        self._why_ended = self._why_ended or self._explain_end()
+        super().end()
+
+    def _explain_end(self) -> str:
+        if self._now() < self.deadline:
+            return "was released or taken"
+        pause = min(self._now(), self._renewal_began) - self._renewal_due
+        if pause < PAUSE_SECONDS_MIN:
+            return "could not be renewed in time; a longer `lease=` outlasts longer delays"
+        return (
+            f"could not be renewed in time, because this process was computing or paused for at "
+            f"least {pause:.1f} s, as in a long call of C code. Pass a longer `lease=`, or compute "
+            f"in another process"
+        )
+
+    def _expect_renewal(self, due: float) -> None:
+        # A slow answer to the last request is no pause of this process.
+        self._renewal_due, self._renewal_began = max(due, self._now()), inf
 
     def wait(self, seconds: float = inf) -> None:
         """Sleep in a thread, but raise `LeaseLost` as soon as the lock is no longer held.
@@ -504,6 +530,7 @@ async def hold_acquired(
 async def _holding(one: _LockReference, number: int, asked: float) -> AsyncIterator[Token]:
     """Renew a lease during the block, and release the lock after it."""
     token = Token(number, one.trusted_until(asked))
+    token._expect_renewal(asked + one.period)  # noqa: SLF001 - of this module
     until_the_end = trio.CancelScope(shield=True)
     try:
         async with background_tasks() as nursery:
@@ -551,7 +578,7 @@ async def _refresh(lock: _LockReference, token: int, asked: float) -> float | No
     await lock.release(token)
     raise LeaseLost(
         f"a lease of {lock.lease} s is too short, because the cluster needs over a third of it to "
-        f"answer; the block did not run: choose a longer lease"
+        f"answer; the block did not run: choose a longer `lease=`"
     )
 
 
@@ -570,10 +597,11 @@ async def _keep(
     try:
         while True:
             await trio.sleep_until(asked + lock.period)
-            asked = trio.current_time()
+            asked = token._renewal_began = trio.current_time()  # noqa: SLF001 - of this module
             if not await lock.renew(int(token)) or not token.seconds_left():
                 return
             block.deadline = token.deadline = lock.trusted_until(asked)
+            token._expect_renewal(asked + lock.period)  # noqa: SLF001 - of this module
     except trio.Cancelled:
         token.end()
         with until_the_end, suppress(Stopped):

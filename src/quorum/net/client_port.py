@@ -22,7 +22,6 @@ from quorum.net.connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
     NO_TLS_HERE,
-    SILENT_CHECKS_MAX,
     Connection,
     Stream,
     read_magic,
@@ -35,6 +34,9 @@ from quorumkit.outage import Outage
 
 CLIENTS_MAX = 512
 """Connections of clients to one server; more are closed at once."""
+
+CLIENT_SILENT_CHECKS_MAX = 30
+"""A client may be silent for longer than a server, because its application may be computing."""
 
 SPARE_CONNECTIONS = 64
 """How many further connections may wait for their first byte.
@@ -162,7 +164,7 @@ async def keep_alive(
     async def check() -> None:
         while True:
             await trio.sleep(CHECK_SECONDS)
-            connection.check()
+            connection.check(CLIENT_SILENT_CHECKS_MAX)
 
     async with background_tasks() as nursery:
         connection = Connection(
@@ -172,4 +174,5 @@ async def keep_alive(
         with connection.scope:
             yield connection
         if connection.scope.cancelled_caught:
-            raise ConnectionError(f"no data has come for {CHECK_SECONDS * SILENT_CHECKS_MAX:g} s")
+            seconds = CHECK_SECONDS * CLIENT_SILENT_CHECKS_MAX
+            raise ConnectionError(f"no data has come for {seconds:g} s")

@@ -155,13 +155,13 @@ class Connection:
             if bodies:
                 return bodies
 
-    def check(self) -> None:
+    def check(self, silent_checks_max: int = SILENT_CHECKS_MAX) -> None:
         """Send a keepalive if nothing else was sent since the last check, and look for silence."""
         if not self._has_sent:
             self.send((KEEPALIVE,))
         self._silent_checks = 0 if self._has_received else self._silent_checks + 1
         self._has_sent = self._has_received = False
-        if self._silent_checks == SILENT_CHECKS_MAX:
+        if self._silent_checks == silent_checks_max:
             self.scope.cancel()
 
     def _acknowledge_part(self) -> None:

@@ -49,6 +49,7 @@ def main(starter: int, listener: int, lock: int) -> NoReturn:
         trio.run(link.send, error)
     except BaseException:  # noqa: BLE001 - the workers report the end
         traceback.print_exc()
+        os._exit(1)
     finally:
         os._exit(0)  # the application's modules may have started threads
 

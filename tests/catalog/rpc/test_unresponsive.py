@@ -81,6 +81,20 @@ async def test_a_connection_ends_when_pings_are_not_answered(pair, nursery, auto
     assert 60 < trio.current_time() < 75
 
 
+async def test_a_pause_of_this_process_does_not_end_a_connection(pair, nursery, autojump_clock):
+    """The agent was silent only because it got no ping."""
+    connection, theirs = pair
+
+    async def answer_after_pause() -> None:
+        await trio.sleep(1)
+        autojump_clock.jump(10)
+        await trio.sleep(1)
+        await theirs.send_all(encode(Result(1, b"")))
+
+    nursery.start_soon(answer_after_pause)
+    await connection.call(Get("key"), b"", no_forward=False, timeout=1000.0)
+
+
 async def answer_all(stream: trio.SocketStream) -> None:
     """Serve a connection of an agent that has no keys."""
     reader = FrameReader(frame_bytes_max=1000)

@@ -39,7 +39,10 @@ class ReplicatedClass(Kind):
     first_batches = (Batch(orders=2000, note_bytes=20),) * 25
 
     def server_command(self, machine: Machine) -> str:
-        return f"quorum serve busy_shop:Shop {serve_options(machine)}"
+        """Two servers belong to busy workers, so each majority has one of them."""
+        worker = f"python -P {Path(__file__).with_name('busy_worker.py')}"
+        program = "quorum serve" if machine.name == "n3" else worker
+        return f"{program} busy_shop:Shop {serve_options(machine)}"
 
     def web_command(self, machine: Machine) -> str:
         return uvicorn_command(machine, "busy_shop:app")

@@ -1,6 +1,5 @@
 """`quorum serve`, and the tools beside it."""
 
-import re
 import signal
 import subprocess
 import sys
@@ -12,7 +11,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-import quorum
 from benchmarks.raft.cluster import free_ports
 from quorum import blocking
 from quorum.batteries import Counter
@@ -151,16 +149,3 @@ def test_the_installed_command_finds_a_module_in_the_working_directory(tmp_path)
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
 
     assert (1, " directory is missing") == (done.returncode, done.stderr.split(":")[1])
-
-
-def test_only_our_programs_set_the_switch_interval():
-    """It belongs to the whole process, so the library leaves it to the application."""
-    sources = Path(quorum.__file__).parents[1]
-    callers = {
-        path.relative_to(sources).as_posix()
-        for package in ("quorum", "rumor", "catalog", "quorumkit")
-        for path in (sources / package).rglob("*.py")
-        if re.search(r"setswitchinterval\(|switch_threads_often\(", path.read_text("utf-8"))
-    }
-
-    assert {"quorumkit/system.py", "quorum/cli/serve.py"} == callers

@@ -9,8 +9,11 @@ from quorum import ConfigError, WrongDirectory, blocking
 from quorum.batteries import Counter
 
 
-def test_a_worker_takes_the_server_over_when_the_first_one_ends(tmp_path):
-    """Both use it meanwhile, and nothing is lost."""
+@pytest.mark.parametrize("is_bundle", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_worker_goes_on_when_the_first_one_ends(tmp_path, monkeypatch, is_bundle):
+    """Nothing is lost. In a bundle the server is a thread, which the second worker takes over."""
+    if is_bundle:
+        monkeypatch.setattr("sys.frozen", True, raising=False)
     (port,) = free_ports(1)
     settings = {"name": "ann", "directory": tmp_path / "new", "members": f"ann=127.0.0.1:{port}"}
     first = blocking.serve_and_connect(Counter(), timeout=60, **settings).open()
@@ -32,6 +35,7 @@ def test_the_server_of_workers_needs_a_fixed_port(tmp_path):
         ).open()
 
 
+@pytest.mark.long
 def test_a_worker_is_not_ready_while_its_own_server_is_not(tmp_path):
     """That server waits to be added, and the worker's calls succeed through another machine."""
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))

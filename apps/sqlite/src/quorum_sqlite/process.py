@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from quorum import QuorumError
-from quorum.facades import make_error
 from quorum.monitoring import serve_monitoring
 from quorum.process.plan import NoProcess, make_plan
 from quorum.process.worker import Worker
@@ -40,7 +39,7 @@ def as_worker(
     given: dict[str, Any], database: Path | None, http: str | None
 ) -> AbstractContextManager[object]:
     """Keep the server's process running during a block; see `quorum_sqlite.serve`."""
-    return open_facade(_keep_server(given, database, http), Facade, make_error)
+    return open_facade(_keep_server(given, database, http), Facade, ChildProcessError)
 
 
 @asynccontextmanager

@@ -221,6 +221,7 @@ class LiveSession(Lease):
 
     async def keep(self) -> None:
         """Renew the session until it is lost."""
+        has_overslept = True
         try:
             while (now := trio.current_time()) < self._alive_until:
                 try:
@@ -235,8 +236,13 @@ class LiveSession(Lease):
                     text = "session %(session)s was not renewed: %(error)s"
                     log_event(INFO, "session_not_renewed", text, session=self.id, error=str(error))
                     due = trio.current_time() + self._ttl * RETRY_SHARE
-                await trio.sleep_until(min(due, self._alive_until))
-            self.lose(f"session {self.id} could not be renewed for {self._ttl:g} s")
+                wake = min(max(due, trio.current_time()), self._alive_until)
+                await trio.sleep_until(wake)
+                has_overslept = trio.current_time() - wake > self._ttl * RETRY_SHARE
+            why = f"session {self.id} could not be renewed for {self._ttl:g} s"
+            if has_overslept:
+                why += ", because this process was paused or busy. A longer `ttl=` outlasts that"
+            self.lose(why)
         except trio.Cancelled:
             self.lose(f"session {self.id} is not renewed any more: its connection has ended")
             raise

@@ -66,6 +66,9 @@ that they were never sent.
 SUSPENDED_SECONDS: Final = 2.0
 """A check that comes this late shows that the driver did not run, as in a blocked event loop."""
 
+HUNG_UP_SECONDS: Final = 25.0
+"""After so long without keepalives the server may have hung up, so the client connects again."""
+
 TIMER_SECONDS_MIN: Final = 0.01
 """The least time between two searches for requests whose time is over."""
 
@@ -504,8 +507,8 @@ class ClientCore:
         for request in self._requests:
             postponed = min(request.deadline + seconds, now + self._timeout)
             request.deadline = max(request.deadline, postponed)
-        # Reconnect, because the server has missed our keepalives and may have hung up.
-        self._current = None
+        if seconds >= HUNG_UP_SECONDS:
+            self._current = None
 
     def _check(self, now: float) -> None:
         for connection in self._connections[:]:

@@ -114,7 +114,7 @@ async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, au
 
 async def test_without_servers_a_session_is_given_up_after_its_ttl(catalog, autojump_clock):
     """The servers may return before the TTL, and may end the session after it."""
-    with pytest.raises(SessionLost, match="could not be renewed for 9 s"):
+    with pytest.raises(SessionLost, match="could not be renewed for 9 s$"):
         async with catalog.session(ttl=9.0):
             await trio.sleep(30)
             begun = trio.current_time()
@@ -122,6 +122,15 @@ async def test_without_servers_a_session_is_given_up_after_its_ttl(catalog, auto
             await trio.sleep_forever()
 
     assert 5.9 <= trio.current_time() - begun <= 9.0 + 2.1  # the last renewal was before it
+
+
+async def test_a_session_that_a_pause_has_lost_says_so(catalog, autojump_clock):
+    """It names the setting that helps."""
+    with pytest.raises(SessionLost, match=r"paused or busy.*`ttl=`"):
+        async with catalog.session(ttl=9.0):
+            await trio.sleep(1)
+            autojump_clock.jump(10)
+            await trio.sleep_forever()
 
 
 async def test_a_short_outage_costs_no_session(catalog, autojump_clock):

@@ -1,0 +1,56 @@
+"""An application that computes keeps its connections, and learns why it has lost a lease."""
+
+import ctypes
+import sys
+from unittest.mock import patch
+
+import psutil
+import pytest
+import trio
+
+from quorum import blocking
+from quorum.batteries import Counter, LeaseLost, Lock, hold
+from quorum.bench.cluster import free_ports
+from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.testing import open_cluster
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform == "win32", reason="the server would pause, too")
+def test_a_long_call_of_c_code_costs_no_connection(tmp_path):
+    """It is longer than the silence that servers allow each other."""
+    (port,) = free_ports(1)
+    settings = {"directory": tmp_path, "listen": f"127.0.0.1:{port}", "timeout": 100}
+
+    def connections():
+        found = psutil.Process().net_connections()
+        return {each.laddr for each in found if each.raddr and each.raddr.port == port}
+
+    with (
+        patch.dict(CUSTOM_TYPES, clear=True),  # they would keep the server in this process
+        blocking.serve_and_connect(Counter(), **settings) as client,
+    ):
+        client.do(Counter.add)
+        before = connections()
+        ctypes.PyDLL(None).sleep(6)
+        assert (client.do(Counter.add), client.do(Counter.add)) == (2, 3)
+        assert connections() <= before
+
+
+@pytest.mark.parametrize("renewals", [0, 2])
+async def test_a_holder_learns_that_its_own_pause_has_lost_the_lease(autojump_clock, renewals):
+    """A token that was released in time does not blame a later pause."""
+
+    async def compute(lock):
+        async with hold(lock, lease=3):
+            await trio.sleep(renewals + 0.1)
+            autojump_clock.jump(4)
+
+    async with open_cluster(Lock) as cluster:
+        lock = cluster.replicas[(await cluster.leader()).id]
+        async with hold(lock, lease=3) as released:
+            pass
+        with pytest.raises(LeaseLost, match=r"this process was computing.*`lease=`"):
+            await compute(lock)
+        with pytest.raises(LeaseLost, match="was released"):
+            released.check()

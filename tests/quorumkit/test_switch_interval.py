@@ -1,0 +1,34 @@
+"""A server in a thread shortens the interpreter's switch interval while it runs."""
+
+import sys
+
+import pytest
+
+from quorum import blocking
+from quorum.batteries import Counter
+from quorumkit.system import DEFAULT_SWITCH_SECONDS, SWITCH_SECONDS
+
+
+@pytest.fixture(autouse=True)
+def default_interval():
+    before = sys.getswitchinterval()
+    sys.setswitchinterval(DEFAULT_SWITCH_SECONDS)
+    yield
+    sys.setswitchinterval(before)
+
+
+def test_the_interval_is_short_until_the_last_server_has_ended(tmp_path):
+    """The servers end in the order in which they began."""
+    first = blocking.serve(Counter(), directory=tmp_path / "a").open()
+    with blocking.serve(Counter(), directory=tmp_path / "b"):
+        first.close()
+        assert sys.getswitchinterval() == pytest.approx(SWITCH_SECONDS)
+    assert sys.getswitchinterval() == pytest.approx(DEFAULT_SWITCH_SECONDS)
+
+
+def test_the_interval_of_the_application_stays(tmp_path):
+    """It may be set while a server runs, or before."""
+    with blocking.serve(Counter(), directory=tmp_path):
+        sys.setswitchinterval(0.001)
+    with blocking.serve(Counter(), directory=tmp_path):
+        assert sys.getswitchinterval() == pytest.approx(0.001)
