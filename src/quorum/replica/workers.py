@@ -51,7 +51,7 @@ async def serve_and_connect(
 
     These workers share one server, which has a process of its own and ends after the last of them.
     That process imports the module of the class. Where it cannot, as for a class in `__main__`, one
-    worker runs the server and logs a warning; see `docs/guides/web.md`.
+    worker runs the server and logs a warning; see `docs/raft/web.md`.
 
     Each worker gets a client, as from `connect`: it has `do`, `read` and `watch`, but no `peek`,
     and its queries are methods of the class, not lambdas. Its calls also succeed through other
