@@ -114,7 +114,7 @@ async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, au
 
 async def test_without_servers_a_session_is_given_up_after_its_ttl(catalog, autojump_clock):
     """The servers may return before the TTL, and may end the session after it."""
-    with pytest.raises(SessionLost, match="could not be renewed for 9 s$"):
+    with pytest.raises(SessionLost, match=r"could not be renewed for 9 s$"):
         async with catalog.session(ttl=9.0):
             await trio.sleep(30)
             begun = trio.current_time()
