@@ -1,7 +1,7 @@
 """One server for all worker processes of a machine, in a process of its own.
 
 There it does not share the interpreter's lock with the application. `serve_and_connect` and
-`quorum_sqlite.serve` both use this package.
+replicated SQLite both use this package.
 
 The worker that gets a lock file in the server's directory starts the process, and passes the lock
 on to it. The other workers *attach* themselves through a Unix socket in that directory.
