@@ -14,7 +14,7 @@ from io import BytesIO
 from pathlib import Path
 from traceback import walk_stack
 from types import FunctionType
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from attrs import frozen
 
@@ -44,7 +44,6 @@ class Plan:
 
     def load(self) -> OpenServer:
         """Import the server's code, and adopt the settings that can change what a command does."""
-        open_server: OpenServer
         open_server, filters, depth, digits, language = pickle.loads(self.pickled)  # noqa: S301
         if filters:
             warnings.resetwarnings()
@@ -52,7 +51,7 @@ class Plan:
         sys.setrecursionlimit(depth)
         sys.set_int_max_str_digits(digits)
         locale.setlocale(locale.LC_ALL, language)
-        return open_server
+        return cast("OpenServer", open_server)
 
 
 def make_plan(open_server: OpenServer, settings: Settings, details: object) -> Plan:
