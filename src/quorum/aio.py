@@ -17,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import quorum
+from quorum.calls.batches import Postponed
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
@@ -141,13 +142,14 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See `quorum.Replica.look`. Here `peek` and `look` are the same."""
-        if self.inner._look_waits:  # noqa: SLF001 - its facade
-            return await self.callers.run(
-                lambda: self.inner.look(question, *args, **kwargs), writes=False
-            )
-        return await self.callers.wait(
-            immediate(lambda: self.inner.peek(question, *args, **kwargs))
-        )
+        finish: Callable[[], Awaitable[T]] = partial(self.inner.look, question, *args, **kwargs)
+        if not self.inner._look_waits:  # noqa: SLF001 - its facade
+            ask = partial(self.inner._ask, question, args, kwargs)  # noqa: SLF001 - its facade
+            try:
+                return await self.callers.wait(immediate(ask))
+            except Postponed as postponed:
+                finish = postponed.finish
+        return await self.callers.run(finish, writes=False)
 
     look = peek
 

@@ -130,6 +130,7 @@ class CommandFailed(QuorumError):
 
     If a method of a replicated object has raised an exception, `do` and a client's `read` raise an
     error that is also an instance of that exception's class, with its arguments and attributes.
+    Its `__cause__` shows the traceback at the server, unless the first answer was lost on its way.
     """
 
     details = b""

@@ -131,6 +131,8 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     yield _gauge("silent_voters", text, server, len(statistics.silent))
     text = "0 normally; 2 while this server is outvoted."
     yield _gauge("state_differs", text, server, 2 if statistics.difference else 0)
+    text = "1 while the state cannot be saved, so that backups fail and the log grows; else 0."
+    yield _gauge("state_not_saved", text, server, bool(statistics.why_not_saved))
     found = statistics.last_difference
     text = "entry whose answers here may have been wrong; 0 if none. It stays after a repair."
     yield _gauge("difference_first_index", f"The first {text}", server, found.first if found else 0)

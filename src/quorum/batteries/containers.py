@@ -10,6 +10,7 @@ from attrs import define, field
 
 from quorum import Client, Replica, command
 from quorum.batteries.sizes import fits_into_result, size_in_result
+from quorum.objects.key_lookups import key_lookup
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers, is_blocking
@@ -68,6 +69,7 @@ class Dict(Generic[K, V]):
         """Remove a key; return its value, or None if it was not there."""
         return self.items.pop(key, None)
 
+    @key_lookup
     def get(self, key: K) -> V | None:
         """Return a key's value, or None."""
         return self.items.get(key)
@@ -84,6 +86,7 @@ class Dict(Generic[K, V]):
         """Return all keys with their values."""
         return dict(self.items)
 
+    @key_lookup
     def __contains__(self, key: K) -> bool:
         return key in self.items
 
@@ -116,6 +119,7 @@ class Set(Generic[V]):
         """Return all items, in the order in which they were added."""
         return list(self.items)
 
+    @key_lookup
     def __contains__(self, item: V) -> bool:
         return item in self.items
 

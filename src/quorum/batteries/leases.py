@@ -21,6 +21,7 @@ from attrs import define, evolve, field, frozen
 
 from quorum import NOW, Expiring, Moment, QuorumError, command
 from quorum.batteries.sizes import size_of
+from quorum.objects.key_lookups import key_lookup
 
 V = TypeVar("V")
 
@@ -120,6 +121,7 @@ class Leases(Expiring, Generic[V]):
         """Delete all keys that begin with `prefix`, and return their number."""
         return sum(self.delete(key, at=at) for key in self.items(prefix))
 
+    @key_lookup
     def get(self, key: str) -> Lease[V] | None:
         """Return what is stored under a key."""
         return self.keys.get(key)

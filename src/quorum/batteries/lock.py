@@ -51,6 +51,7 @@ from quorum import (
     command,
 )
 from quorum.log import log_event
+from quorum.objects.key_lookups import key_lookup
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers
@@ -280,10 +281,12 @@ class Locks:
         self._delete_if_free(name)
         return True
 
+    @key_lookup
     def is_free(self, name: str) -> bool:
         """See `Lock.is_free`."""
         return name not in self.held
 
+    @key_lookup
     def is_turn_of(self, name: str, ticket: int) -> bool:
         """See `Lock.is_turn_of`."""
         return name not in self.held or self.held[name].is_turn_of(ticket)

@@ -41,6 +41,13 @@ A single call or answer that is larger is sent alone.
 """
 
 
+class Postponed(Exception):
+    """A read would block the event loop. Await `finish` for its result."""
+
+    def __init__(self, finish: Callable[[], Awaitable[Any]]) -> None:
+        self.finish = finish
+
+
 class QueuedCall(Generic[R]):
     """One call of `do` or `read`. Any thread may create it; then only the trio thread uses it.
 
@@ -62,7 +69,7 @@ class QueuedCall(Generic[R]):
         request: Any = GAP,
         command: CommandMethod | None = None,
     ) -> None:
-        """`finish` decodes the answer into the caller's result.
+        """`finish` decodes the answer into the caller's result, or raises `Postponed`.
 
         `request` is the encoded call. If the call cannot be encoded yet, it is the tuple of
         arguments for `encode_call`, and the call gets a batch of its own.
@@ -84,7 +91,10 @@ class QueuedCall(Generic[R]):
                 self._task = current_task()
                 batches.add(self)
                 answer = await wait_task_rescheduled(self._abort)
-            result = self._finish(answer)
+            try:
+                result = self._finish(answer)
+            except Postponed as postponed:
+                result = await postponed.finish()
         except BaseException as error:
             batches.meter.record(self._seconds, error)
             raise
@@ -113,12 +123,28 @@ class QueuedCall(Generic[R]):
             return
         try:
             result = Context().run(self._finish, answer)
+        except Postponed as postponed:
+            self.batch = None
+            Context().run(self._batches.nursery.start_soon, self._resume, postponed, seconds)
+            return
         except BaseException as error:  # noqa: BLE001 - raised where the caller waits
             self.fail(error, seconds)
             return
         self.is_over, self.batch = True, None
         self._batches.meter.record(seconds)
         self._reply(Result(result))  # type: ignore[arg-type]  # it is a cheaper `outcome.Value`
+
+    async def _resume(self, postponed: Postponed, seconds: float) -> None:
+        try:
+            result = await postponed.finish()
+        except trio.Cancelled:
+            self.fail(self._batches.closed(False), seconds)
+            raise
+        except BaseException as error:  # noqa: BLE001 - raised where the caller waits
+            self.fail(error, seconds)
+        else:
+            self._batches.meter.record(seconds)
+            self._end(Result(result), seconds)
 
     def fail(self, error: BaseException, seconds: float) -> None:
         """Give the caller an error, if it still waits."""
@@ -226,7 +252,7 @@ class Batches:
         writes: bool,
         bytes_max: float = inf,
     ) -> None:
-        self._nursery, self._perform, self._closed = nursery, perform, closed
+        self.nursery, self._perform, self.closed = nursery, perform, closed
         self.meter = meter
         self.writes, self._bytes_max = writes, bytes_max
         self._open: CallBatch | None = None
@@ -269,9 +295,9 @@ class Batches:
             self._running -= 1
 
     def _start(self, batch: CallBatch) -> CallBatch:
-        if self._nursery.cancel_scope.cancel_called:
-            raise self._closed(False)
-        self._nursery.start_soon(self._run, batch)
+        if self.nursery.cancel_scope.cancel_called:
+            raise self.closed(False)
+        self.nursery.start_soon(self._run, batch)
         return batch
 
     async def _run(self, batch: CallBatch) -> None:
@@ -284,5 +310,5 @@ class Batches:
             with trio.CancelScope() as batch.scope:
                 await self.perform(batch)
         except BaseException:
-            batch.fail(self._closed(self.writes))
+            batch.fail(self.closed(self.writes))
             raise

@@ -20,6 +20,7 @@ from quorum.cli import (
     replace,
     secret,
     serve,
+    show,
     status,
 )
 
@@ -28,6 +29,7 @@ COMMANDS: Final = {
     "secret": (secret, "print a new secret, which closes a cluster to strangers"),
     "bench": (bench, "measure the rate and the latency of a replicated class"),
     "status": (status, "show the members, the leader, their releases and their readiness"),
+    "show": (show, "print the replicated object, or one field, as JSON"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
     "jobs": (jobs, "show the scheduled jobs, run one now, or end a run"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),

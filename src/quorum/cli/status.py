@@ -9,7 +9,8 @@ and code: servers with the same files, or the same `__release__`, show the same 
 The last line says how many servers the cluster can lose now. Only voters count that are ready, and
 that reach each other. That line goes to standard error, so a script reads only the table.
 
-The exit status is 0 if all members are ready, 1 if one is not, and 2 for invalid arguments.
+The exit status is 0 if all members are ready, 1 if one is not or cannot save its state, and 2 for
+invalid arguments.
 """
 
 from __future__ import annotations
@@ -52,12 +53,12 @@ def run(options: Namespace) -> int:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
         sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
-    ready = {row[0] for row in rows if row[-1] == _READY}
+    ready = {row[0] for row in rows if row[-1].startswith(_READY)}
     sys.stdout.flush()
     if len(members.voters) == 2:
         sys.stderr.write(f"Warning: {TWO_VOTERS}.\n")
     sys.stderr.write(f"{_describe_tolerance(members, ready)}\n")
-    return 0 if len(ready) == len(rows) else 1
+    return 0 if all(row[-1] == _READY for row in rows) else 1
 
 
 def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
@@ -125,4 +126,6 @@ def _describe_readiness(greeting: Greeting, answers: Answers) -> str:
             is_cut = other.server in greeting.unconnected and greeting.server in other.unconnected
             if is_cut and other.server < greeting.server:
                 return f"no connection with {other.server}: check the network between the two"
+    if greeting.why_not_saved:
+        return f"{_READY}, but its state cannot be saved: {greeting.why_not_saved}"
     return _READY

@@ -13,6 +13,7 @@ from contextvars import Context, ContextVar
 from functools import partial
 from logging import WARNING
 from pathlib import Path
+from traceback import format_exception
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from attrs import field, frozen
@@ -291,6 +292,22 @@ def check_version(machine: StateMachine, version: int, index: Index) -> None:
         )
 
 
+TRACEBACK_CHARACTERS_MAX = 16_000
+"""Of a longer traceback, a caller gets the beginning and the end."""
+
+
+class ServerTraceback(Exception):
+    """The `__cause__` of a `CommandFailed`: the traceback at the server, as text."""
+
+    @classmethod
+    def of(cls, error: BaseException) -> ServerTraceback:
+        """Format an exception with its causes."""
+        text, half = "".join(format_exception(error)).rstrip(), TRACEBACK_CHARACTERS_MAX // 2
+        if len(text) > TRACEBACK_CHARACTERS_MAX:
+            text = f"{text[:half]}\n...\n{text[-half:]}"
+        return cls("\n" + text.encode(errors="replace").decode())
+
+
 @frozen
 class Failed:
     """The result of a command that the state machine rejected; callers get `CommandFailed`."""
@@ -298,6 +315,9 @@ class Failed:
     reason: str
     details: bytes = field(default=b"", eq=False, repr=False)
     """The exception of a replicated object's method; see `quorum.objects.failures`."""
+    traceback: Callable[[], ServerTraceback] | None = field(default=None, eq=False, repr=False)
+    """Formats the traceback for a caller. Paths and lines differ between servers, so sessions and
+    snapshots never keep it."""
 
 
 @frozen
@@ -331,7 +351,9 @@ def error_of(result: Failed | WithoutResult) -> QuorumError:
     if isinstance(result, SessionEnded):
         return SessionExpired(result.reason)
     if isinstance(result, Failed):
-        return CommandFailed(result.reason, details=result.details)
+        error = CommandFailed(result.reason, details=result.details)
+        error.__cause__ = result.traceback() if result.traceback else None
+        return error
     return AppliedWithoutResult(result.reason)
 
 
@@ -356,7 +378,7 @@ class CommandMachine(StateMachine):
         try:
             return self.command(entry)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
-            return Failed(describe(error))
+            return Failed(describe(error), traceback=partial(ServerTraceback.of, error))
 
 
 def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:

@@ -37,7 +37,11 @@ from typing import (
 
 import cbor2
 from cattrs import StructureHandlerNotFoundError
-from cattrs.cols import mapping_structure_factory, mapping_unstructure_factory
+from cattrs.cols import (
+    iterable_unstructure_factory,
+    mapping_structure_factory,
+    mapping_unstructure_factory,
+)
 from cattrs.errors import CattrsError, ForbiddenExtraKeysError
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
@@ -104,6 +108,7 @@ class Converter(Cbor2Converter):
         configure_converter(self)
         untyped = untyped_hooks(cache(self._hooks), self.unstructure)
         self._register(_is_untyped, lambda _: untyped)
+        self.register_unstructure_hook_factory(lambda kind: get_origin(kind) is list, _plain_list)
         self._register(_is_untyped_list, lambda _: _list_hooks(untyped))
         self.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
         self._register(_is_dict, self._dict_hooks)
@@ -352,6 +357,12 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
     return runs[0] if len(runs) == 1 else list(merge(*runs, key=cbor2.dumps))
 
 
+def _plain_list(kind: Any, converter: Any) -> Callable[[Any], Any]:
+    """Sort a set that a command has stored in place of a list, or else the digests would differ."""
+    items = iterable_unstructure_factory(kind, converter, list)
+    return lambda value: _sorted(items(value)) if value.__class__ is set else items(value)
+
+
 def _has_unhashable_keys(kind: Any) -> bool:
     """Return whether this is a dict whose keys are converted to dicts or lists, or contain some."""
 
@@ -483,7 +494,7 @@ def _native(kind: Any) -> Hooks:
 
 
 # They are written as tuples, so that a union can tell them from numbers and text.
-_STANDARD_TYPES: Final[dict[type, Hooks]] = {
+STANDARD_TYPES: Final[dict[type, Hooks]] = {
     Decimal: Hooks(_plain_decimal, _typed_decimal),
     timedelta: Hooks(
         lambda value: (value.days, value.seconds, value.microseconds),
@@ -500,7 +511,7 @@ _STANDARD_TYPES: Final[dict[type, Hooks]] = {
 
 
 def _standard_hooks(kind: Any) -> Any:
-    return _STANDARD_TYPES.get(get_origin(kind) or kind)
+    return STANDARD_TYPES.get(get_origin(kind) or kind)
 
 
 CONVERTER: Final = Converter()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property, wraps
 from typing import (
@@ -33,6 +34,7 @@ from quorum.machine.code_identity import note_import
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
+from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
 from quorum.objects.records import filled
 from quorum.objects.running import NOW, RUNNING, Moment, is_served
@@ -55,6 +57,9 @@ ARGUMENT_DEPTH_MAX: Final = 100
 
 _SHARED: Final = ""
 """The key, among a call's arguments, of the list of objects that occur more than once in them."""
+
+_WITH_MISMATCHES: Final = b"\x1c"
+"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so a client of 0.4 cannot misread it."""
 
 _MARK: Final = "__quorum_command__"
 
@@ -138,6 +143,10 @@ class CommandMethod:
     @cached_property
     def _result(self) -> Form:
         return self._form("return")
+
+    @cached_property
+    def _tolerant_result(self) -> TolerantForm:
+        return TolerantForm(self._hints.get("return", Any))
 
     @cached_property
     def _result_variables(self) -> set[Any]:
@@ -266,6 +275,9 @@ class CommandMethod:
 
         Raise TypeError if it does not match the annotation here, as None does not match `str`.
         """
+        if data.startswith(_WITH_MISMATCHES):
+            plain = loads_with_tuples(data[1:])
+            return read_answer(plain, self._tolerant_result.typed, lambda: self.result_schema)
         plain, form = loads_with_tuples(data), self._result
         if form.is_plain(plain):
             return plain
@@ -313,14 +325,28 @@ class CommandMethod:
         return typed
 
     def plain_result(self, result: Any) -> Any:
-        """Convert the result; raise TypeError unless the caller would get it unchanged."""
-        form = self._result
-        if form.is_plain(result):
-            return result
+        """Convert a result that `encode_result` has accepted."""
+        return result if self._result.is_plain(result) else self._result.plain(result)
+
+    def encode_result(self, result: Any) -> bytes:
+        """Encode the result; raise TypeError unless the caller would get it unchanged."""
+        if self._result.is_plain(result):
+            return cbor2.dumps(result)
+        return self._encode_checked(result, self._result)
+
+    def encode_answer(self, result: Any) -> bytes:
+        """Encode the result of a query, also if stored values do not match their annotations."""
         try:
-            plain = form.plain(result)
-            arrives = form.typed(loads_with_tuples(dumps_with_tuples(plain)))
-            found = difference(result, arrives, DEPTH_MAX)
+            return self.encode_result(result)
+        except TypeError:
+            with suppress(TypeError):
+                return _WITH_MISMATCHES + self._encode_checked(result, self._tolerant_result)
+            raise
+
+    def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
+        try:
+            data = dumps_with_tuples(form.plain(result))
+            found = difference(result, form.typed(loads_with_tuples(data)), DEPTH_MAX)
         except Exception as error:  # noqa: BLE001 - reported as a TypeError
             if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
                 raise_if_local(error)
@@ -330,7 +356,7 @@ class CommandMethod:
                 f"{self}: `result{found[0]:.80}` {found[1]}: return what its annotation says, or "
                 f"correct the annotation"
             )
-        return plain
+        return data
 
 
 @overload

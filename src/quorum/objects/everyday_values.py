@@ -14,7 +14,7 @@ made.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from copy import deepcopy
 from datetime import date, datetime, time, timedelta
 from functools import partial
@@ -27,6 +27,7 @@ from quorum.objects.tuples import UntypedTuple
 
 DEQUE: Final = "~deque"
 DEFAULTDICT: Final = "~defaultdict"
+MISMATCH: Final = "~as"
 
 _TIMES: Final = {f"~{kind.__name__}": kind for kind in (datetime, date, time, timedelta)}
 _TIME_LABELS: Final = {kind: label for label, kind in _TIMES.items()}
@@ -64,6 +65,11 @@ def label_of(plain: Any) -> str | None:
     if plain.__class__ is dict and len(plain) == 1 and (key := next(iter(plain))) in _LABELS:
         return str(key)
     return None
+
+
+def is_mismatch(plain: Any) -> bool:
+    """Return whether a converted value has the label of `quorum.objects.mismatches`."""
+    return isinstance(plain, Mapping) and len(plain) == 1 and MISMATCH in plain
 
 
 def deque_hooks(items: Hooks) -> Hooks:

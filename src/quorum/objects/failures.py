@@ -11,7 +11,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
+from io import BytesIO
 from operator import attrgetter
 from types import MemberDescriptorType, new_class
 from typing import Any, Final
@@ -20,9 +21,9 @@ import cbor2
 
 from quorum.errors import CommandFailed, QuorumError
 from quorum.machine.local_errors import describe, raise_if_local
-from quorum.machine.state_machine import Failed
+from quorum.machine.state_machine import Failed, ServerTraceback
 from quorum.objects.object_graph import difference, field_names, has_more_values, is_deeper
-from quorum.objects.tuples import TUPLE_ENCODERS, loads_with_tuples
+from quorum.objects.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
 from quorumkit.errors import ErrorWithOutcome
 
 VALUES_MAX: Final = 256
@@ -45,7 +46,15 @@ _MISLEADING: Final = (
 
 def failure_of(error: Exception) -> Failed:
     """Return the result of a method that has raised this exception; raise it if it is local."""
-    return Failed(describe(error).encode(errors="replace").decode(), details_of(error))
+    reason = describe(error).encode(errors="replace").decode()
+    return Failed(reason, details_of(error), partial(ServerTraceback.of, error))
+
+
+def details_for_client(failed: CommandFailed) -> bytes:
+    """Return the details, and the traceback as a second CBOR value, which 0.4 does not read."""
+    if failed.details and isinstance(failed.__cause__, ServerTraceback):
+        return failed.details + cbor2.dumps(str(failed.__cause__))
+    return failed.details
 
 
 def details_of(error: BaseException) -> bytes:
@@ -75,13 +84,16 @@ def as_own_type(failed: CommandFailed) -> CommandFailed:
     """Return the error as an instance of the method's exception, or of its nearest known base."""
     if not failed.details:
         return failed
-    classes, args, attributes = loads_with_tuples(failed.details)
+    source = BytesIO(failed.details)
+    classes, args, attributes = cbor2.load(source, semantic_decoders=TUPLE_DECODERS)
+    if rest := source.read():
+        failed.__cause__ = ServerTraceback(cbor2.loads(rest))
     for kind in reversed(_find(classes)):
         with suppress(Exception):  # its `__init_subclass__` or its `__new__` may raise anything
             combined = _combined(kind)
             error: CommandFailed = combined.__new__(combined)
             own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}
-            return _with_attributes(error, attributes | own)
+            return _with_attributes(error, attributes | own | {"__cause__": failed.__cause__})
     return failed
 
 

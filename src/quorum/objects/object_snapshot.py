@@ -25,6 +25,7 @@ from quorum.objects.active_schema import (
 from quorum.objects.columns import Column, Columns, column_of, plain_of
 from quorum.objects.conversion import Form
 from quorum.objects.interruptible import Interruptible, dumps
+from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, differ, difference, field_names
 from quorum.objects.pydantic_models import is_model, model_types, values_only
 from quorum.objects.records import filled
@@ -43,6 +44,9 @@ It is not in the map, where 0.4 would overlook it and then give out lower fencin
 
 _STATE_KEY: Final = "state"
 
+_TOLERANT_KEY: Final = "state with mismatches"
+"""Replaces `_STATE_KEY` for the row of a `TolerantForm`, which 0.4 must refuse and not misread."""
+
 _SCHEMA_KEY: Final = "schema"
 """The key of the active schema."""
 
@@ -56,14 +60,16 @@ class ObjectSnapshots:
     def __init__(self, state: object, annotation: Any, commands: Schemas) -> None:
         """Raise `ConfigError`, with the field's name, if a snapshot cannot hold this object."""
         self._name = type(state).__name__
-        self._fields: dict[str, Form] = {}
+        self._fields: dict[str, Any] = {}
+        self._tolerant = TolerantForm(annotation)
         variables = getattr(type(state), "__parameters__", ())
         held = dict(zip(variables, get_args(annotation), strict=False))
         place = ""
         try:
             for name, hint in field_types(state).items():
                 place = f"its field `{name}`: "
-                self._fields[name] = Form(filled(hint, held))
+                self._fields[name] = filled(hint, held)
+                Form(self._fields[name])
             place = ""
             self._form, self._columns = Form(annotation), Columns(annotation)
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
@@ -74,10 +80,16 @@ class ObjectSnapshots:
                 f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
             ) from None
 
-    def translated(self, state: object, schema: ActiveSchema | None) -> Column:
-        """Return the object as a single row in the active schema, or raise `Untranslatable`."""
-        plain = self._form.plain(state)
-        return column_of(plain if schema is None else schema.write(STATE, plain))
+    def fits(self, state: object, schema: ActiveSchema) -> bool:
+        """Return whether the object can be written in this schema."""
+        for form in (self._form, self._tolerant):
+            try:
+                schema.write(STATE, form.plain(state))
+            except Exception as error:  # noqa: BLE001 - the hooks may raise anything
+                raise_if_local(error)
+            else:
+                return True
+        return False
 
     def with_recorded_defaults(self, state: object, schema: ActiveSchema) -> Any:
         """Return a new object with the defaults that the cluster has begun with."""
@@ -91,9 +103,17 @@ class ObjectSnapshots:
 
     def encode_shared(self, state: object, schema: ActiveSchema | None) -> bytes:
         """Return only the fields that the active schema has, whatever values the others have."""
-        with values_only():
-            plain = self._form.plain(state)
-        return dumps(plain if schema is None else schema.project(STATE, plain))
+
+        def encode(form: Form | TolerantForm) -> bytes:
+            with values_only():
+                plain = form.plain(state)
+            return dumps(plain if schema is None else schema.project(STATE, plain))
+
+        try:
+            return encode(self._form)
+        except Exception as error:  # noqa: BLE001 - a value may not match its annotation
+            raise_if_local(error)
+            return encode(self._tolerant)
 
     def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None, int]:
         """Return a snapshot's object, active schema and last number, or raise `MachineTooOld`."""
@@ -118,22 +138,32 @@ class ObjectSnapshots:
         shared: list[list[Place]],
         *,
         fits_schema: bool = True,
+        key: str = _STATE_KEY,
     ) -> bytes:
         head = {} if schema is None else {_SCHEMA_KEY: schema.data}
         if schema is None or not fits_schema:
             head[_WRITER_KEY] = encode_schemas({STATE: self.schemas[STATE]})
-        return dumps({**head, _STATE_KEY: column}) + (dumps(shared) if shared else b"")
+        return dumps({**head, key: column}) + (dumps(shared) if shared else b"")
 
     def _encode_row(
-        self, state: object, schema: ActiveSchema | None, shared: list[list[Place]], *, strict: bool
+        self,
+        state: object,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        *,
+        strict: bool,
+        tolerant: bool,
     ) -> bytes:
         """Encode the state in the active schema, or else, unless `strict`, in our own."""
+        form, key = (self._tolerant, _TOLERANT_KEY) if tolerant else (self._form, _STATE_KEY)
+        plain = form.plain(state)
         try:
-            return self._encode(self.translated(state, schema), schema, shared)
+            translated = plain if schema is None else schema.write(STATE, plain)
+            return self._encode(column_of(translated), schema, shared, key=key)
         except Untranslatable as error:
             if strict and not error.is_absent:
                 raise
-        return self._encode(self.translated(state, None), schema, shared, fits_schema=False)
+        return self._encode(column_of(plain), schema, shared, fits_schema=False, key=key)
 
     def _decode(self, data: bytes) -> tuple[Any, ActiveSchema | None]:
         with Interruptible(data) as source:
@@ -142,7 +172,9 @@ class ObjectSnapshots:
                 written = schema = ActiveSchema(found[_SCHEMA_KEY], self.schemas)
             if _WRITER_KEY in found:
                 written = ActiveSchema(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
-            if written.changes(STATE):
+            if _TOLERANT_KEY in found:
+                state = self._tolerant.typed(written.read(STATE, plain_of(found[_TOLERANT_KEY])))
+            elif written.changes(STATE):
                 state = self._form.typed(written.read(STATE, plain_of(found[_STATE_KEY])))
             else:
                 state = self._columns.unpack(found[_STATE_KEY])
@@ -150,10 +182,23 @@ class ObjectSnapshots:
                 share(state, cbor2.load(source))
         return state, schema
 
-    def take(self, state: object, schema: ActiveSchema | None, *, strict: bool = False) -> bytes:
+    def take_as_it_is(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> bytes:
+        """Like `take`, but keep the values that do not match their annotations."""
+        with suppress(ValueError):
+            return self.take(state, schema, strict=strict)
+        return self.take(state, schema, strict=strict, tolerant=True)
+
+    def take(
+        self,
+        state: object,
+        schema: ActiveSchema | None,
+        *,
+        strict: bool = False,
+        tolerant: bool = False,
+    ) -> bytes:
         """Return a snapshot that restores exactly this object, or raise `ValueError`."""
         shared = shared_places(state) if may_have_shared(state) else []
-        if schema is None or not schema.changes(STATE):
+        if not tolerant and (schema is None or not schema.changes(STATE)):
             # If columns fail, try a single row below. That may work, or else its error names the
             # field.
             with suppress(Exception):
@@ -162,7 +207,7 @@ class ObjectSnapshots:
                     _compare(state, self._decode(data)[0], shared)
                 return data
         try:
-            data = self._encode_row(state, schema, shared, strict=strict)
+            data = self._encode_row(state, schema, shared, strict=strict, tolerant=tolerant)
             copy, _ = self._decode(data)
         except Untranslatable as error:
             raise ValueError(
@@ -170,15 +215,16 @@ class ObjectSnapshots:
                 f"change new fields (see `Moment.version`)"
             ) from None
         except Exception as error:
-            place = self._failing_field(state)
+            place = self._failing_field(state, tolerant=tolerant)
             raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
         _compare(state, copy, shared)
         return data
 
-    def _failing_field(self, state: object) -> str:
-        for name, form in self._fields.items():
+    def _failing_field(self, state: object, *, tolerant: bool) -> str:
+        for name, kind in self._fields.items():
+            form = self._tolerant.hooks_of(kind) if tolerant else Form(kind)
             try:
-                form.arrives(getattr(state, name))
+                form.typed(cbor2.loads(dumps(form.plain(getattr(state, name)))))
             except Exception:  # noqa: BLE001 - the caller reports the error
                 return f"its field `{name}`"
         return "it"
@@ -195,7 +241,8 @@ def _split_number(data: bytes) -> tuple[int, bytes]:
 
 def plain_fields(snapshot: bytes) -> Any:
     """Return the fields in a snapshot as the types of CBOR, without knowing their class."""
-    return plain_of(cbor2.loads(_split_number(snapshot)[1])[_STATE_KEY])
+    found = cbor2.loads(_split_number(snapshot)[1])
+    return plain_of(found.get(_TOLERANT_KEY) or found[_STATE_KEY])
 
 
 def _compare(state: object, copy: object, shared: list[list[Place]]) -> None:

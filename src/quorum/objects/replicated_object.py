@@ -30,6 +30,7 @@ this replica diverge.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import cached_property, lru_cache, partial
@@ -69,6 +70,7 @@ from quorum.objects.commands import (
 )
 from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
+from quorum.objects.key_lookups import is_battery
 from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types, with_number
@@ -118,8 +120,10 @@ class Replicated(StateMachine, Generic[S]):
         self.state: S = state
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self._initial = state
-        self._is_unchanged = True
-        """True until a command, a migration or a snapshot has reached the object."""
+        self.changes = 0
+        """Counts the commands, migrations and snapshots that have reached the object here."""
+        self._calls: Counter[Path] = Counter()
+        """Counts the commands of each part."""
         self.state_type = _generic_class(state)
         """The object's class with its type arguments, which a restored object does not know."""
         self.active = 1
@@ -202,6 +206,10 @@ class Replicated(StateMachine, Generic[S]):
         finally:
             IN_QUERY.reset(token)
 
+    def changes_outside(self, path: Path) -> int:
+        """Return `changes` without the commands of the battery at this path; see `key_lookups`."""
+        return self.changes - (self._calls[path] if is_battery(part_of(self.state, path)) else 0)
+
     def holds(self, target: object) -> bool:
         """Return whether this is the object or one of its parts, now or before a snapshot."""
         states = (self.state, self._initial)
@@ -283,7 +291,7 @@ class Replicated(StateMachine, Generic[S]):
 
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
-        self._is_unchanged = False
+        self.changes += 1
         # Before the numbering, the entry may be one that 0.4 has applied without a `Moment`.
         index, stamp = VERSION_ENTRY.get() if self.number else (0, 0)
         self._migrate(self.state, self._next_moment(index, stamp), version)
@@ -313,14 +321,12 @@ class Replicated(StateMachine, Generic[S]):
         no longer fits the recorded schema. The new cluster then records a schema of its own, as
         after a bootstrap.
         """
-        self._is_unchanged = False
+        self.changes += 1
         moment = self._next_moment(index, stamp)
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
                 context_of(Running(moment)).run(method, moment)
-        try:
-            self._snapshots.translated(self.state, self.schema)
-        except Untranslatable:
+        if self.schema is not None and not self._snapshots.fits(self.state, self.schema):
             self.schema = None
 
     def apply(self, entries: Entries) -> Sequence[Any]:
@@ -332,7 +338,9 @@ class Replicated(StateMachine, Generic[S]):
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
         # A state that does not fit the recorded schema is refused only while an upgrade to a higher
         # version is pending. Without one, no snapshot might ever succeed again.
-        data = self._snapshots.take(self.state, self.schema, strict=self.version > self.active)
+        data = self._snapshots.take_as_it_is(
+            self.state, self.schema, strict=self.version > self.active
+        )
         return with_number(self.number, data)
 
     def state_digest(self) -> bytes:
@@ -378,7 +386,7 @@ class Replicated(StateMachine, Generic[S]):
 
     def _install(self, state: S, schema: ActiveSchema | None, number: int) -> None:
         self.state, self.schema, self._former, self.number = state, schema, None, number
-        self._is_unchanged = False
+        self.changes += 1
 
     def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
         """Parse the schema that an entry carries, and make it the active one if that is due.
@@ -389,9 +397,9 @@ class Replicated(StateMachine, Generic[S]):
         schema = self._parse_schemas(data)
         if replace or self.schema is None:
             schema.check_follows(self.schema or self._former)
-            if self._is_unchanged and schema.changes(STATE):
+            if not self.changes and schema.changes(STATE):
                 self.state = self._snapshots.with_recorded_defaults(self.state, schema)
-            self._is_unchanged = False
+            self.changes += 1
             self.schema, self._former = schema, None
         return schema
 
@@ -400,7 +408,7 @@ class Replicated(StateMachine, Generic[S]):
     ) -> bytes | WithoutResult:
         """Encode a result in the active schema if possible, since sessions store it."""
         try:
-            plain = command.plain_result(result)
+            data = command.encode_result(result)
         except TypeError:
             # The error's text may differ between replicas, so it is not in the result.
             return WithoutResult(
@@ -408,8 +416,8 @@ class Replicated(StateMachine, Generic[S]):
                 f"unchanged: return what its annotation says, or correct the annotation"
             )
         if self.schema is not None and not self.schema.is_own:
-            plain = self.schema.write_result(name, plain)
-        return dumps_with_tuples(plain)
+            return dumps_with_tuples(self.schema.write_result(name, command.plain_result(result)))
+        return data
 
     def _read_call(
         self, name: str, plain: dict[str, Any], schema: ActiveSchema | None, index: Index
@@ -463,8 +471,9 @@ class Replicated(StateMachine, Generic[S]):
             return b""
         if carried and not name:  # an entry of `encode_schema` calls no command
             return b""
-        self._is_unchanged = False
+        self.changes += 1
         (path, command, attribute), arguments = self._read_call(name, plain, schema, index)
+        self._calls[path] += 1
         moment = self._next_moment(index, stamp)
         if command.moment is not None:
             arguments[command.moment] = moment

@@ -21,7 +21,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar
 import cbor2
 
 from quorum.objects.cattrs_types import from_other_release
-from quorum.objects.everyday_values import DEFAULTDICT, DEQUE, label_of
+from quorum.objects.everyday_values import DEFAULTDICT, DEQUE, is_mismatch, label_of
 from quorum.objects.pydantic_models import GIVEN
 from quorum.objects.records import as_key
 from quorum.objects.schema import Field, Node, Schema, Type
@@ -141,7 +141,7 @@ class Translator:
     # Values.
 
     def _translate(self, value: Any, source: Type, target: Type) -> Any:
-        if self._is_unchanged(source, target):
+        if self._is_unchanged(source, target) or is_mismatch(value):
             return value
         if label_of(value) in (DEQUE, DEFAULTDICT):
             return self._labelled(value, source, target)

@@ -7,6 +7,10 @@ from typing import Any, Final
 import cbor2
 
 from quorum.machine.result_codec import TUPLE_TAG
+from quorum.objects.interruptible import Interruptible
+
+UNINTERRUPTED_BYTES_MAX: Final = 256 << 10
+"""Other threads can run while a larger value is decoded."""
 
 
 class UntypedTuple(tuple[Any, ...]):
@@ -39,6 +43,8 @@ def dumps_with_tuples(plain: Any) -> bytes:
 
 def loads_with_tuples(data: bytes) -> Any:
     """Decode CBOR in which tuples may be marked."""
+    if len(data) > UNINTERRUPTED_BYTES_MAX:
+        return cbor2.load(Interruptible(data), semantic_decoders=TUPLE_DECODERS)
     if _MARK in data:
         return cbor2.loads(data, semantic_decoders=TUPLE_DECODERS)
     return cbor2.loads(data)  # faster without `semantic_decoders`

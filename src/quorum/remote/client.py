@@ -14,6 +14,7 @@ from pathlib import Path as FilePath
 from random import Random
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
+import cbor2
 import trio
 from attrs import define, field, frozen
 
@@ -30,6 +31,7 @@ from quorum.errors import (
 )
 from quorum.log import log_event
 from quorum.net.tls import BaseTls, choose_tls
+from quorum.objects.as_json import SHOW
 from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.remote import protocol
 from quorum.remote.core.choice import LockedOut
@@ -286,6 +288,13 @@ async def save_backup(
         mark = unpack_mark(packed)
         await write_backup(path, mark, _RemoteSnapshot(shared, driver, mark.index, size), disk)
     return mark.index
+
+
+async def read_as_json(client: Client, field: str) -> bytes:
+    """Return the object, or the value at a path in it, for `quorum show`."""
+    shared = client._shared  # noqa: SLF001 - not a method, because only the command needs it
+    data = cbor2.dumps([SHOW, {"field": field}])
+    return await shared.driver.run(RemoteCall(READ, data, bytes, shared.view))
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:

@@ -17,7 +17,8 @@ With it, both ends offer their versions (`quorumkit.versions`). Later releases m
 
     request  [0, "hello", oldest, newest, ...]
     result   [oldest, newest, members, the server's name, its leader, whether it has room,
-              its release, why it is not ready, the voters that it does not reach, ...]
+              its release, why it is not ready, the voters that it does not reach,
+              why its state is not saved, ...]
 
 The leader is None if the server is behind. A client moves to the leader only if that has room,
 which means half of `CLIENTS_MAX`.
@@ -34,6 +35,7 @@ import cbor2
 from quorum import errors
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.framing import frame
+from quorum.objects.failures import details_for_client
 from quorumkit.errors import reason_of
 from quorumkit.strict_cbor import STRICT
 from quorumkit.versions import Versions, negotiate
@@ -106,7 +108,7 @@ def fields_of(error: Exception) -> list[Any]:
     names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
     text = reason_of(error)[:4096].encode(errors="replace").decode()
     if isinstance(error, errors.CommandFailed):
-        return ["CommandFailed", text, error.details]
+        return ["CommandFailed", text, details_for_client(error)]
     return [next(names, "Indeterminate"), text]
 
 

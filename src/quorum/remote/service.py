@@ -5,8 +5,8 @@ Each request is one attempt. The client retries, and its session makes that safe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cached_property, partial
 from time import perf_counter
 from typing import Any, Final
@@ -17,7 +17,9 @@ import trio
 from attrs import evolve
 
 from quorum.calls.batches import BATCH_CALLS_MAX
+from quorum.calls.queries import Query, QueryRunner
 from quorum.calls.releases import encode_at_once, encode_call
+from quorum.calls.watches import Watches
 from quorum.codec import pack_mark
 from quorum.core.messages import Index
 from quorum.errors import (
@@ -37,11 +39,10 @@ from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
 from quorum.net.link import CarriesClients, Link
 from quorum.net.tcp import TcpLinks
+from quorum.objects.as_json import SHOW, select, to_json
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
 from quorum.objects.commands import CommandMethod, Path
-from quorum.objects.failures import details_of
-from quorum.objects.replicated_object import Replicated, part_of
-from quorum.objects.tuples import dumps_with_tuples
+from quorum.objects.replicated_object import Replicated
 from quorum.remote import protocol
 from quorum.remote.answers import Answers
 from quorum.remote.methods import find_query
@@ -51,11 +52,11 @@ from quorum.trio.server import (
     call_meters,
     open_current_snapshot,
     refuse_if_outvoted,
-    watch_turn,
 )
 from quorumkit.bridge.callers import Facade
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
+from quorumkit.waiting_room import WaitingRoom
 
 REQUEST_BYTES_MAX: Final = 128 << 20
 """Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""
@@ -66,8 +67,8 @@ TASK_BYTES: Final = 8 << 10
 SLOW_SECONDS: Final = 1.0
 """The answer of a query that takes longer than this is kept for a repetition of the read.
 
-Such a query blocks the event loop, and with it the keepalives. So its client may have given up the
-connection, and will ask again.
+If the query was quick before, it has blocked the event loop, and with it the keepalives. So its
+client may have given up the connection, and will ask again.
 """
 
 HOLD_SECONDS: Final = 0.01
@@ -90,29 +91,35 @@ def accept_clients(
     `links` are `TcpLinks`, or implement `quorum.net.CarriesClients`. Others accept no clients.
     """
     inner = server if isinstance(server, Server) else server.inner
-    serve = Service(inner, links, machine).serve
-    if isinstance(links, TcpLinks):
-        links.clients.serve = serve
-    elif isinstance(links, CarriesClients):
-        port = client_port.ClientPort(inner.id, None)
-        port.serve = serve
-        links.accept_clients(port.serve_stream)
+    watches = None if machine is None else Watches(QueryRunner(inner, machine))
+    Service(inner, links, watches).accept_clients()
 
 
 class Service:
     """Serves all clients of one server."""
 
-    def __init__(self, server: Server, links: Link, machine: Replicated[Any] | None) -> None:
+    def __init__(self, server: Server, links: Link, watches: Watches | None) -> None:
         self._server = server
         self._links = links
-        self._replicated = machine
+        self._object_watches = watches
+        """None if the server has no replicated object."""
+        self._watchers = WaitingRoom()
         self._clients = self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
-        self._watches: dict[tuple[Connection, int], trio.CancelScope] = {}
+        self._watch_scopes: dict[tuple[Connection, int], trio.CancelScope] = {}
         """The watches under way, by their client and the number of its request."""
         self._slow_answers: dict[bytes, bytes] = {}
         """The answers to the last slow reads, by the ID of the read."""
+
+    def accept_clients(self) -> None:
+        """Take the clients of the links, if these carry any."""
+        if isinstance(self._links, TcpLinks):
+            self._links.clients.serve = self.serve
+        elif isinstance(self._links, CarriesClients):
+            port = client_port.ClientPort(self._server.id, None)
+            port.serve = self.serve
+            self._links.accept_clients(port.serve_stream)
 
     async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
         """See `quorum.net.client_port.Serve`."""
@@ -122,7 +129,10 @@ class Service:
                 if names is not None:
                     await self._check_member(connection, names)
                 nursery.start_soon(self._receive, connection, nursery, trio.lowlevel.ParkingLot())
-                await trio.sleep_forever()
+                while True:
+                    await trio.sleep(BEHIND_CHECK_SECONDS)
+                    if self._watchers and (why := self._why_behind()):
+                        self._watchers.send_away(Unavailable(why))
         finally:
             self._clients -= 1
             self._end_backup(connection)
@@ -204,7 +214,8 @@ class Service:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
                 leader = None if self._why_behind() else server.leader
                 has_room = self._clients <= client_port.CLIENTS_MAX // 2
-                status = self._release, check(server.statistics()).why, self._unconnected()
+                now = server.statistics()
+                status = self._release, check(now).why, self._unconnected(), now.why_not_saved
                 return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
             case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
                 return await server.propose(envelope)
@@ -233,14 +244,14 @@ class Service:
     @contextmanager
     def _stoppable(self, connection: Connection, number: int) -> Iterator[None]:
         try:
-            with trio.CancelScope() as self._watches[connection, number]:
+            with trio.CancelScope() as self._watch_scopes[connection, number]:
                 yield
         finally:
-            self._watches.pop((connection, number), None)
+            self._watch_scopes.pop((connection, number), None)
 
     async def _cancel(self, connection: Connection, number: int) -> None:
         await trio.lowlevel.checkpoint()  # lets a watch begin that has arrived at the same time
-        if scope := self._watches.get((connection, number)):
+        if scope := self._watch_scopes.get((connection, number)):
             scope.cancel()
 
     def _unconnected(self) -> list[str]:
@@ -256,13 +267,17 @@ class Service:
 
     @cached_property
     def _release(self) -> str:
-        return "-" if self._replicated is None else describe_release(self._replicated)
+        return "-" if self._object_watches is None else describe_release(self._machine)
 
-    @property
-    def _machine(self) -> Replicated[Any]:
-        if self._replicated is None:
+    @cached_property
+    def _watches(self) -> Watches:
+        if self._object_watches is None:
             raise TypeError("this server has no replicated object")
-        return self._replicated
+        return self._object_watches
+
+    @cached_property
+    def _machine(self) -> Replicated[Any]:
+        return self._watches.runner.machine
 
     async def _write(self, header: bytes, calls: list[bytes], answers: Answers) -> None:
         """Propose a batch of commands as one entry."""
@@ -349,43 +364,31 @@ class Service:
                 began = answers.clock()
             await answer(*each)
 
-    async def _look(self, ask: Callable[[Any], bytes], read_id: bytes) -> bytes:
+    async def _look(self, query: Query, read_id: bytes) -> bytes:
         """Run a query, unless this is the repetition of a slow one."""
         refuse_if_outvoted(self._server)
         if (kept := self._slow_answers.get(read_id)) is not None:
             return kept
         self._check_memory()  # check again: one entry or barrier can wake many readers at once
         began = perf_counter()
-        answer = await self._server.look(partial(self._machine.look, ask))
+        answer: bytes = await self._watches.runner.answer(query)
         if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
             self._keep_answer(read_id, answer)
         return answer
 
     async def _watch(self, call: bytes, seen: bytes, seconds: float, read_id: bytes) -> Any:
         """Return the query's answer once its digest is not `seen`; None after `seconds`."""
-        ask = self._query(call)
+        query = self._query(call)
         await self._server.read_barrier()
-        deadline = trio.current_time() + seconds
-        while True:
-            async with watch_turn(self._server) if seconds else nullcontext():
-                index = self._server.applied_index
-                answer = await self._look(ask, read_id)
-            if protocol.digest(answer) != seen:
-                return answer
-            self._slow_answers.pop(read_id, None)
-            del answer  # otherwise each waiting watch would hold memory that no limit counts
-            if not await self._wait_for_entry(index + 1, deadline):
+        if seconds:
+            with trio.move_on_after(seconds) as poll, self._watchers.waiting():
+                if update := await self._watches.wait(call, query, seen):
+                    self._check_memory()  # one entry can wake many watchers at once
+                    return update.answer
+            if poll.cancelled_caught:
                 return None
-
-    async def _wait_for_entry(self, index: Index, deadline: float) -> bool:
-        """Return whether the entry was applied in time; raise `Unavailable` if it cannot come."""
-        while trio.current_time() < deadline:
-            with trio.move_on_at(min(deadline, trio.current_time() + BEHIND_CHECK_SECONDS)):
-                await self._server.wait_applied(index)
-                return True
-            if why := self._why_behind():
-                raise Unavailable(why)
-        return False
+        answer = await self._look(query, read_id)
+        return None if protocol.digest(answer) == seen else answer
 
     def _why_behind(self) -> str:
         """Return why this server cannot show new entries; an empty text if it can."""
@@ -393,9 +396,11 @@ class Service:
         is_behind = statistics.leader is None or statistics.removed or statistics.stalled
         return check(statistics).why if is_behind or statistics.difference else ""
 
-    def _query(self, call: bytes) -> Callable[[Any], bytes]:
-        """Return the function of the state that answers a client's query."""
+    def _query(self, call: bytes) -> Query:
+        """Decode a client's query."""
         name, plain, schema, is_untyped = _decode_call(call)
+        if name == SHOW:
+            return Query((), select, (), plain, to_json)
         path, query = find_query(self._machine, name)
         if is_untyped:
             query.check_untyped_client()
@@ -403,16 +408,7 @@ class Service:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
             raise MachineTooOld(_unreadable(name, error)) from error
-
-        def ask(state: Any) -> bytes:
-            try:
-                result = query.method(part_of(state, path), **arguments)
-            except Exception as error:
-                text = f"{type(error).__name__}: {error}"
-                raise CommandFailed(text, details=details_of(error)) from error
-            return dumps_with_tuples(query.plain_result(result))
-
-        return ask
+        return Query(path, query.method, (), arguments, query.encode_answer)
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
         """Keep an answer in case its read is repeated.

@@ -6,24 +6,26 @@ async with open_replica("n1", Counter(), storage=storage, links=links) as replic
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import asynccontextmanager
-from copy import deepcopy
 from functools import partial
 from math import inf
 from random import Random
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 from attrs import evolve
 from trio import current_time, move_on_at, sleep
 
 from quorum.calls.batches import Batches, CallBatch, QueuedCall
+from quorum.calls.queries import Query, QueryRunner
 from quorum.calls.releases import activate_release, encode_at_once, encode_call
 from quorum.calls.retry import FinalError, indeterminate, retry
 from quorum.calls.session import LazySession
 from quorum.calls.undo import Claim, Claims, open_claims
+from quorum.calls.watches import Update, Watches
 from quorum.config import Config, tuned
-from quorum.core.messages import Index, NodeId
+from quorum.core.messages import NodeId
 from quorum.errors import (
     ConfigError,
     QuorumError,
@@ -36,20 +38,20 @@ from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
-from quorum.objects.object_graph import SCALARS, field_names
+from quorum.objects.key_lookups import never_changes
+from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.objects.running import serving
 from quorum.pending.futures import differs
-from quorum.remote.service import accept_clients
+from quorum.remote.service import Service
 from quorum.replica.expiry import expire_while_leading
+from quorum.replica.trial_snapshots import try_snapshots
 from quorum.storage import Storage
 from quorum.trio.server import (
     Server,
     call_meters,
     has_state,
     open_server,
-    refuse_if_outvoted,
-    watch_turn,
 )
 from quorumkit.nursery import background_tasks
 from quorumkit.waiting_room import WaitingRoom
@@ -183,14 +185,13 @@ class Replica(Generic[S]):
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Like `peek`, but outside the event loop if the object is `in_thread`.
+        """Like `peek`, but outside the event loop if the result is large or the query is slow.
 
         If a restarted server is waiting for the leader's state, this waits too, while `peek`
         raises.
         """
-        if not self._look_waits:
-            return self._ask(question, args, kwargs)
-        return await self.server.look(partial(self._ask, question, args, kwargs))
+        result: R = await self._session.queries.answer(self._query(question, args, kwargs))
+        return result
 
     def peek(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -208,13 +209,17 @@ class Replica(Generic[S]):
             )
         if self._in_thread:
             raise TypeError("another thread changes this object: use `await replica.look(...)`")
-        return self._ask(question, args, kwargs)
+        result: R = self._session.queries.answer_here(self._query(question, args, kwargs))
+        return result
 
     def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
+        result: R = self._session.queries.answer_or_postpone(self._query(question, args, kwargs))
+        return result
+
+    def _query(self, question: Callable[..., Any], args: Any, kwargs: Any) -> Query:
         if marked(question) is not None:
             raise TypeError(f"{command_of(question)} is a command: use `do`")
-        refuse_if_outvoted(self.server)
-        return self._session.machine.look(partial(_answer, self._path, question, args, kwargs))
+        return Query(self._path, question, args, kwargs)
 
     def watch(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -228,7 +233,7 @@ class Replica(Generic[S]):
         The watch waits through any outage. While this server has no contact with a majority, its
         `connected` is false: the last result may be out of date.
         """
-        return Watch(self._session, lambda: self.look(question, *args, **kwargs))
+        return Watch(self._session, self._query(question, args, kwargs))
 
     async def is_ready(self) -> bool:
         """See `Server.is_ready`."""
@@ -264,24 +269,24 @@ class Replica(Generic[S]):
         return part_of(self._session.machine.state, self._path)
 
 
-def _answer(path: Path, question: Callable[..., R], args: Any, kwargs: Any, state: Any) -> R:
-    result = question(part_of(state, path) if path else state, *args, **kwargs)
-    return result if type(result) in SCALARS else deepcopy(result)
+def _sharing_key(query: Query) -> Hashable:
+    """Return a key that another watch has only if its results are certainly the same."""
+    function, arguments = query.function, (*query.args, *query.kwargs.items())
+    if not (isinstance(function, FunctionType) and never_changes(arguments)):
+        return object()
+    # Each evaluation of a lambda makes a new function. They are alike if they capture nothing.
+    captures = function.__closure__ or function.__defaults__ or function.__kwdefaults__
+    identity = function if captures else id(function.__globals__)
+    return identity, len(query.args), arguments, repr(arguments)  # `repr` tells 1 from True
 
 
 class Watch(Generic[R]):
     """Iterates over the changing results of a query. See `Replica.watch`."""
 
-    def __init__(self, session: LocalClient, ask: Callable[[], Awaitable[R]]) -> None:
-        self._server, self._room, self._ask = session.server, session.watches, ask
-        self._session = session
-        self._seen: Index = -1
-        """The applied index at the last evaluation of the query."""
-        self._answers: list[R] = []
-        """A copy of the last answer, if any.
-
-        It is a copy because the caller may change the answer.
-        """
+    def __init__(self, session: LocalClient, query: Query) -> None:
+        self._session, self._server = session, session.server
+        self._query, self._key = query, _sharing_key(query)
+        self._last: Update | None = None
 
     @property
     def connected(self) -> bool:
@@ -292,17 +297,25 @@ class Watch(Generic[R]):
         return self
 
     async def __anext__(self) -> R:
+        update = await self._next_update()
+        answer: R = await self._session.queries.copy(update.answer)  # other watches share it
+        self._last = update  # only now, so that a caller that is cancelled misses nothing
+        return answer
+
+    async def _next_update(self) -> Update:
+        session, last, query = self._session, self._last, self._query
         while True:
-            with self._room.waiting():
-                await self._server.wait_applied(self._seen + 1)
-            async with watch_turn(self._server):
-                index = self._server.applied_index
-                answer = await self._ask()
-            # Only after the query, so that a caller cancelled during it misses nothing.
-            self._seen = index
-            if self._answers != [answer]:
-                self._answers = [deepcopy(answer)]
-                return answer
+            with session.watchers.waiting():
+                if last is None:
+                    await self._server.wait_applied(0)
+                elif new := await session.watches.wait(
+                    self._key, query, [last.answer], last.applied
+                ):
+                    return new
+            index = self._server.applied_index
+            answer = await session.queries.answer(query)
+            if last is None or last.fingerprint != [answer]:
+                return Update(index, answer, [answer])
 
 
 class LocalClient:
@@ -322,7 +335,9 @@ class LocalClient:
         self.server, self.machine, self.claims = server, machine, claims
         self._random = random
         self.timeout = claims.timeout
-        self.watches = WaitingRoom()
+        self.queries = QueryRunner(server, machine)
+        self.watches = Watches(self.queries)
+        self.watchers = WaitingRoom()
         self.has_contact = True
         """False if the last read barrier on behalf of the watches has failed."""
         self._session = LazySession(self._propose, random, claims.timeout)
@@ -365,7 +380,7 @@ class LocalClient:
         """Note whether watches may miss changes, and fail them if waiting cannot help."""
         while True:
             await sleep(CONFIRM_SECONDS)
-            if self.watches or not self.has_contact:
+            if self.watchers or not self.has_contact:
                 try:
                     await self.read_barrier()
                 except Stopped:
@@ -373,7 +388,7 @@ class LocalClient:
                 except QuorumError as error:
                     self.has_contact = False
                     if isinstance(error, StateDiffers):
-                        self.watches.send_away(error)
+                        self.watchers.send_away(error)
                 else:
                     self.has_contact = True
 
@@ -449,7 +464,9 @@ async def open_replica(
         await nursery.start(activate_release, server, machine)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
-        accept_clients(server, links, machine)
+        if not session.queries.is_simulated:
+            nursery.start_soon(try_snapshots, server, machine)
+        Service(server, links, session.watches).accept_clients()
         with serving(machine.holds):
             yield Replica(session)
 

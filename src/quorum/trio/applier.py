@@ -241,6 +241,9 @@ class Applier:
         for _, _, waiter in self._watchers:
             waiter.fail(error())
         self._watchers.clear()
+        for effect in self._effects:
+            if isinstance(effect, _Pause):
+                effect.begun.set()
 
     async def run(self) -> None:
         """Perform the queued effects, until cancelled or until one fails."""

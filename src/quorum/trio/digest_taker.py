@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import blake2b
 from logging import WARNING
@@ -33,7 +33,7 @@ from quorum.machine.environment import describe_environment
 from quorum.machine.state_machine import Results, SnapshotData
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import MachineHost
-from quorum.trio.offloader import Offloader
+from quorum.trio.offloader import Offloader, cancellable
 
 TICK_SECONDS: Final = 0.5
 """A server counts as quiet if it has applied no entry for this many seconds."""
@@ -218,7 +218,7 @@ class DigestTaker:
             digest = evolve(self.position(), format=self.encoding())
             if self._host.thread is not None:
                 data = await self._host.call(self._read)
-                chunks = _cancellable((data,) if isinstance(data, bytes) else data)
+                chunks = cancellable((data,) if isinstance(data, bytes) else data)
                 nursery.start_soon(self._finish, digest, partial(_hash, chunks), began)
             elif not self._every and self._machine.is_large():
                 hashed = await self._offloader.run(lambda: _hash(self._read()))
@@ -228,7 +228,7 @@ class DigestTaker:
                 self._inline_costs.append(thread_time() - cpu_began)
                 self._cost = min(self._inline_costs)
             else:
-                nursery.start_soon(self._finish, digest, partial(_hash, _cancellable(data)), began)
+                nursery.start_soon(self._finish, digest, partial(_hash, cancellable(data)), began)
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             self._fail(error)
             self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
@@ -274,11 +274,4 @@ def _hash(data: SnapshotData) -> bytes:
 
 
 def _join(data: SnapshotData) -> bytes:
-    return data if isinstance(data, bytes) else b"".join(_cancellable(data))
-
-
-def _cancellable(chunks: Iterable[bytes]) -> Iterable[bytes]:
-    """Yield the chunks in a worker thread; raise `Cancelled` once the waiting task is cancelled."""
-    for chunk in chunks:
-        trio.from_thread.check_cancelled()
-        yield chunk
+    return data if isinstance(data, bytes) else b"".join(cancellable(data))

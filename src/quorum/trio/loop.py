@@ -7,7 +7,8 @@ receives its event in another step of the same turn.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from logging import ERROR, INFO, WARNING
 from typing import assert_never
@@ -148,6 +149,7 @@ class Loop:
     def _connect_machine(self, check: int, code: CommandCode | None) -> None:
         """Make the parts that apply entries, and that take snapshots and digests."""
         host, storage, offloader = self.host, self.storage, Offloader(fork=self.config.fork)
+        self.offloader = offloader
         self.digests: DigestTaker | None = None
         self.recorder: Recorder | None = None
         if host.machine.has_digest and host.observer is None:
@@ -179,6 +181,7 @@ class Loop:
         """Start all parts; call `stop` when one of them fails."""
         self._nursery, self._stop = nursery, stop
         self._learn(self.core.statistics().members)
+        self.nursery = nursery
         await nursery.start(self._run_links)
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
             nursery.start_soon(self.supervise, part)
@@ -205,6 +208,14 @@ class Loop:
         self.snapshots.close(error)
         self.announcement.set()
         self.lease_reads.close()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Apply no entries during the block; raise `Stopped` if the server stops before it."""
+        self.pending.raise_if_closed()
+        async with self.applier.paused():
+            self.pending.raise_if_closed()
+            yield
 
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
         await self.supervise(lambda: self.links.run(self, task_status=task_status))

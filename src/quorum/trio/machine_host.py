@@ -15,7 +15,7 @@ files durably contain the state up to this entry. Two rules make each crash safe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -60,12 +60,6 @@ CLOSE_SECONDS_MAX: Final = 10.0
 READERS_MAX: Final = 8
 """Reads that may be queued in the machine's thread, ahead of a command. Other reads wait."""
 
-WATCHERS_MAX: Final = 2
-"""How many watches may run their queries in the machine's thread at once.
-
-Each write wakes all watches. Without this limit they would fill the queue ahead of other reads.
-"""
-
 _REPAIR: Final = (
     "Restore the directory as a whole. Or, if a majority of the servers is sound, move it away and "
     "start this server with an empty one"
@@ -94,7 +88,6 @@ class MachineHost:
         self.thread = WorkerThread("state machine") if is_threaded else None
         self._on_disk = machine if isinstance(machine, OnDisk) else None
         self._readers = trio.CapacityLimiter(READERS_MAX)
-        self._watchers = trio.Semaphore(WATCHERS_MAX)
         self._exports = count()
 
     # Start and stop.
@@ -182,10 +175,6 @@ class MachineHost:
         assert self.thread is not None
         async with self._readers:  # so that commands wait for a bounded number of reads
             return await self.thread.start(function).result()
-
-    def watch_turn(self) -> AbstractAsyncContextManager[None]:
-        """Return the context manager that a watch holds while it runs its query: `WATCHERS_MAX`."""
-        return nullcontext() if self.thread is None else self._watchers
 
     # Machines on disk.
 

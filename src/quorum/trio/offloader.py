@@ -8,13 +8,13 @@ thread is done.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from logging import WARNING
 
 import trio
 
 from quorum.log import log_event
-from quorum.machine.child_process import can_fork, chunks_from_child
+from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
 from quorum.machine.state_machine import SnapshotData
 
 
@@ -36,6 +36,16 @@ class Offloader:
                 self.stop_forking(error)
         return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
 
+    async def collect(self, data: SnapshotData) -> bytes:
+        """Wait for all chunks of `run`, while commands are applied. Repeat both after `ChildLost`."""
+        if isinstance(data, bytes):
+            return data
+        try:
+            return await trio.to_thread.run_sync(b"".join, cancellable(data))
+        except ChildLost as error:
+            self.stop_forking(error)
+            raise
+
     def stop_forking(self, error: Exception) -> None:
         """Use a thread from now on."""
         self._fork = False
@@ -47,3 +57,10 @@ class Offloader:
             "the attempt, set `fork` to false in its `Config`",
             error=str(error),
         )
+
+
+def cancellable(chunks: Iterable[bytes]) -> Iterable[bytes]:
+    """Yield the chunks in a worker thread; raise `Cancelled` once the waiting task is cancelled."""
+    for chunk in chunks:
+        trio.from_thread.check_cancelled()
+        yield chunk

@@ -7,7 +7,7 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from logging import WARNING
 from math import inf
@@ -390,6 +390,8 @@ class Server:
     def statistics(self) -> Statistics:
         """Return the core's state, for monitoring and tests."""
         statistics = self._loop.core.statistics()
+        if why := self._loop.snapshots.why_not_saved:
+            statistics = attrs.evolve(statistics, why_not_saved=why)
         if self._loop.is_closed:
             statistics = _after_stop(statistics)
         return self.amend_statistics(statistics) if self.amend_statistics else statistics
@@ -514,9 +516,9 @@ def certificate_expiry(server: Server) -> CertificateExpiry | None:
     return getattr(links, "certificate_expiry", None)
 
 
-def watch_turn(server: Server) -> AbstractAsyncContextManager[None]:
-    """See `MachineHost.watch_turn`."""
-    return server._loop.host.watch_turn()  # noqa: SLF001 - not a part of the public interface
+def loop_of(server: Server) -> Loop:
+    """Return the driver of a server, for the layers of this package that run its queries."""
+    return server._loop  # noqa: SLF001 - not a part of the public interface
 
 
 def has_state(server: Server) -> bool:

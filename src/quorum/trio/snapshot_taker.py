@@ -82,6 +82,8 @@ class SnapshotTaker:
         self._counters = counters
         self.schedule = SnapshotSchedule(host.machine, inbox, turn)
         self._closed = False
+        self.why_not_saved = ""
+        """See `Statistics.why_not_saved`."""
         self._pause = RETRY_SECONDS_MIN
         """Seconds to wait after the next failure."""
         self._served: list[Waiter] = []
@@ -201,7 +203,7 @@ class SnapshotTaker:
         except SnapshotFailed as error:
             await self._fail(mark, error)
             return
-        self._pause = RETRY_SECONDS_MIN
+        self._pause, self.why_not_saved = RETRY_SECONDS_MIN, ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
         is_full = getattr(self._storage, "is_full", False)
@@ -232,6 +234,7 @@ class SnapshotTaker:
     async def _fail(self, mark: SnapshotMark, error: SnapshotFailed) -> None:
         """Report a failure; after a pause, or on request, the core orders the next snapshot."""
         self._counters.snapshots_not_saved += 1
+        self.why_not_saved = str(error)
         pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
         log_event(
             ERROR,
@@ -258,5 +261,7 @@ class _Abandoned(Exception):
 def _not_taken(error: Exception) -> SnapshotFailed:
     return SnapshotFailed(
         f"the state machine raised {error!r:.400} while taking a snapshot. This server goes on, "
-        f"and its log grows until a snapshot succeeds: correct the machine, then restart it"
+        f"and its log grows until a snapshot succeeds. If a stored value is the cause, keep the "
+        f"servers running, and replace or delete it with a command. If that needs new code, stop "
+        f"all servers, add a command without changing the others, and start them again"
     )

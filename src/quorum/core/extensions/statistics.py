@@ -87,6 +87,8 @@ class Statistics:
     """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
     stopped: bool = False
     """The server has stopped or failed. It is then a follower that knows no leader."""
+    why_not_saved: str = ""
+    """The error of the last snapshot, with its remedy; empty if that snapshot was saved."""
 
 
 def statistics_of(state: State) -> Statistics:

@@ -60,6 +60,8 @@ class Greeting:
     """For `quorum status`: the server's release in words, and `Readiness.why`."""
     unconnected: tuple[NodeId, ...] = ()
     """The voters that the server does not reach. One of 0.4 or of a registry names none."""
+    why_not_saved: str = ""
+    """See `Statistics.why_not_saved`."""
 
     @property
     def is_behind(self) -> bool:
@@ -208,6 +210,7 @@ def _read_greeting(result: object) -> Greeting:
         case [str(server), str() | None as leader, bool(room), str(release), str(why), *added]:
             unconnected = tuple(added[0]) if added and isinstance(added[0], list) else ()
             known = Members.from_bytes(members)
-            return Greeting(known, server, leader, room, release, why, unconnected)
+            not_saved = str(added[1]) if len(added) > 1 else ""
+            return Greeting(known, server, leader, room, release, why, unconnected, not_saved)
         case _:
             raise ProtocolError("its release of quorumkit is too old: upgrade it to 0.4 first")

@@ -1,0 +1,168 @@
+"""Runs the queries of a replicated object, so that a large or slow one delays no heartbeat.
+
+An ordinary query runs in the event loop, and its result is *exported* there: it is encoded for a
+client, or copied for a caller in this process. Two kinds of work leave the loop:
+
+- A query that was slow at its last run, or whose speed is not known yet, runs in a thread.
+- A large result is encoded by the `Offloader`, or copied in a thread.
+
+Commands change the object in place, so this server applies none while a thread reads it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from functools import partial
+from time import perf_counter
+from typing import Any, Final
+
+import trio
+from attrs import define
+
+from quorum.calls.batches import Postponed
+from quorum.core.messages import Index
+from quorum.errors import CommandFailed
+from quorum.machine.child_process import ChildLost
+from quorum.machine.state_machine import ServerTraceback
+from quorum.objects.commands import Path
+from quorum.objects.failures import details_of
+from quorum.objects.object_graph import SCALARS, has_more_values
+from quorum.objects.replicated_object import Replicated, part_of
+from quorum.trio.server import Server, loop_of, refuse_if_outvoted
+
+INLINE_VALUES_MAX: Final = 10_000
+"""A result of more values is exported outside the event loop."""
+
+INLINE_SECONDS_MAX: Final = 0.05
+"""A query that has taken longer runs in a thread the next time."""
+
+OFFLOADED_MAX: Final = 2
+"""How many large or slow queries a server works on at once. Further ones wait."""
+
+TIMED_FUNCTIONS_MAX: Final = 4096
+"""The number of functions whose last duration is remembered."""
+
+
+@define
+class Query:
+    """A call of a function that reads the part of the object at `path`."""
+
+    path: Path
+    function: Callable[..., Any]
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    encode: Callable[[Any], bytes] | None = None
+    """Encodes the result for a client. Without it, the caller gets a copy."""
+
+    @property
+    def code(self) -> Hashable:
+        """Identifies the function. It is the same for all lambdas that one expression makes."""
+        return getattr(self.function, "__code__", type(self.function))
+
+    def run(self, state: Any) -> Any:
+        """Return the function's result, which may be a part of the state."""
+        try:
+            return self.function(part_of(state, self.path), *self.args, **self.kwargs)
+        except Exception as error:
+            if self.encode is None:
+                raise
+            text = f"{type(error).__name__}: {error}"
+            raise CommandFailed(text, details=details_of(error)) from ServerTraceback.of(error)
+
+    def export(self, result: Any) -> Any:
+        """Return the result in a form that later commands do not change."""
+        if self.encode is not None:
+            return self.encode(result)
+        return result if type(result) in SCALARS else deepcopy(result)
+
+
+class QueryRunner:
+    """Answers the queries at one server, from its present state."""
+
+    def __init__(self, server: Server, machine: Replicated[Any]) -> None:
+        self.server, self.machine, self._loop = server, machine, loop_of(server)
+        self._seconds: dict[Hashable, float] = {}
+        """The duration of the last run of each function."""
+        self._offloaded = trio.CapacityLimiter(OFFLOADED_MAX)
+        self.is_simulated = hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
+        """True with trio's `MockClock`, which would leap ahead while a thread works."""
+
+    async def answer(self, query: Query) -> Any:
+        """Return the exported result of a query."""
+        answer = self.answer_here if self.machine.in_thread else self.answer_or_postpone
+        try:
+            return await self.server.look(partial(answer, query))
+        except Postponed as postponed:
+            finish = postponed.finish
+        return await finish()
+
+    def answer_here(self, query: Query) -> Any:
+        """Answer in this thread, however long that takes."""
+        refuse_if_outvoted(self.server)
+        return query.export(self.machine.look(query.run))
+
+    def answer_or_postpone(self, query: Query) -> Any:
+        """Answer in the event loop, or raise `Postponed` if that may take long."""
+        if self.is_simulated:
+            return self.answer_here(query)
+        refuse_if_outvoted(self.server)
+        code = query.code
+        if (seconds := self._seconds.get(code)) is None:
+            if len(self._seconds) >= TIMED_FUNCTIONS_MAX:
+                self._seconds.clear()
+            # A client would take a blocked server for dead, and block the next one too.
+            may_be_slow = query.encode is not None or self.machine.is_large()
+        else:
+            may_be_slow = seconds > INLINE_SECONDS_MAX
+        if may_be_slow:
+            raise Postponed(partial(self._answer_outside_loop, query))
+        result = self._run_timed(query, code)
+        if _is_large(result):
+            index = self.server.applied_index
+            raise Postponed(partial(self._answer_outside_loop, query, result, index))
+        return query.export(result)
+
+    async def copy(self, answer: Any) -> Any:
+        """Return a copy of a result that is already exported."""
+        if self.is_simulated or not _is_large(answer):
+            return deepcopy(answer)
+        return await trio.to_thread.run_sync(deepcopy, answer, limiter=self._offloaded)
+
+    def _run_timed(self, query: Query, code: Hashable) -> Any:
+        began = perf_counter()
+        try:
+            return self.machine.look(query.run)
+        finally:
+            self._seconds[code] = perf_counter() - began
+
+    async def _answer_outside_loop(
+        self, query: Query, result: Any = None, index: Index | None = None
+    ) -> Any:
+        """Export the result from the state at `index`. If the state is another, run the query."""
+        offloader = self._loop.offloader
+        async with self._offloaded:
+            async with self._loop.paused():
+                refuse_if_outvoted(self.server)
+                if index != self.server.applied_index:
+                    result = await _in_thread(self._run_timed, query, query.code)
+                if not _is_large(result):
+                    return query.export(result)
+                if query.encode is None:
+                    return await _in_thread(query.export, result)
+                data = await offloader.run(partial(query.encode, result))
+            try:
+                with suppress(ChildLost):
+                    return await offloader.collect(data)
+            except ValueError as error:  # a child process reports only the text of its error
+                raise TypeError(str(error)) from None
+        return await self._answer_outside_loop(query)  # the offloader now uses a thread
+
+
+def _in_thread(function: Callable[..., Any], *args: Any) -> Awaitable[Any]:
+    return trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
+
+
+def _is_large(result: Any) -> bool:
+    return type(result) not in SCALARS and has_more_values(result, INLINE_VALUES_MAX)

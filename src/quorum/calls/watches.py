@@ -1,0 +1,242 @@
+"""Finds out which watches of a replicated object have a new result, at a bounded cost.
+
+The library cannot see what a method reads or changes, so it runs the queries again after commands.
+Three rules keep that cheap. They may delay a result, but never lose the last one.
+
+1. Equal watches share one run. Their callers sleep until the result differs.
+2. The watches of one function form a *group*, which has one task. The groups divide `TIME_SHARE`
+   equally, and each rests when it has used its part. So a costly query does not hold up the others.
+3. A watch of one key of a battery is skipped while that key has the same object; see `key_lookups`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from contextlib import suppress
+from contextvars import Context
+from typing import Any, Final, NamedTuple
+
+import trio
+from attrs import define, field
+
+from quorum.calls.queries import Query, QueryRunner
+from quorum.core.messages import Index
+from quorum.errors import QuorumError
+from quorum.objects.key_lookups import is_key_lookup, never_changes
+from quorum.objects.replicated_object import part_of
+from quorum.remote.protocol import digest
+from quorum.trio.server import loop_of
+
+TIME_SHARE: Final = 0.25
+"""The part of a server's time that all watches together may take."""
+
+BURST_SECONDS: Final = 0.05
+"""A group may save up its share of this much time, so that cheap queries run without a delay."""
+
+REST_SECONDS_MAX: Final = 10.0
+"""The longest rest after one run, which may only have seemed slow because the process was paused."""
+
+UNUSED_SECONDS: Final = 2.0
+"""A watch without callers is kept this long, because they usually ask again at once."""
+
+KEPT_BYTES_MAX: Final = 64 << 10
+"""Of a larger encoded result only the digest is kept, so that idle watches need little memory."""
+
+_UNKNOWN: Final = object()
+
+
+class Update(NamedTuple):
+    """The result of one run of a watch's query."""
+
+    applied: Index
+    """The state had at least this entry."""
+    answer: Any
+    fingerprint: Any
+    """Equal for equal results: the digest of an encoded answer, or else a list of the answer."""
+
+
+@define(eq=False)
+class _Caller:
+    seen: Any
+    """The fingerprint of the result that the caller has."""
+    index_min: Index
+    woken: trio.Event = field(factory=trio.Event)
+    update: Update | None = None
+
+
+@define(eq=False)
+class _SharedWatch:
+    """A query with its arguments, its last result, and the callers that wait for another one."""
+
+    query: Query
+    last: Update = Update(-1, _UNKNOWN, _UNKNOWN)
+    callers: dict[_Caller, None] = field(factory=dict)
+    new_callers: dict[_Caller, None] = field(factory=dict)
+    """Those of the callers that are not known to have the `last` result."""
+    used_at: float = 0.0
+    stored: Any = _UNKNOWN
+    """For a key lookup: the very object that it has found at the last run."""
+    other_changes: int | None = None
+    """If that object is mutable: `Replicated.changes_outside` at the last run."""
+
+    def publish(self, update: Update) -> None:
+        """Keep a result, and wake the callers that have another one."""
+        if update.fingerprint != self.last.fingerprint:
+            self.new_callers = dict(self.callers)
+        for caller in list(self.new_callers):
+            self.offer(caller, update)
+        is_large = self.query.encode is not None and len(update.answer) > KEPT_BYTES_MAX
+        self.last = update._replace(answer=_UNKNOWN) if is_large else update
+
+    def offer(self, caller: _Caller, update: Update) -> None:
+        """Wake a new caller if this result is news, and is not older than the caller's own."""
+        if caller.seen == update.fingerprint:
+            del self.new_callers[caller]
+        elif update.applied >= caller.index_min:
+            caller.update = update
+            self.release(caller)
+
+    def release(self, caller: _Caller) -> None:
+        """End the wait of a caller."""
+        self.callers.pop(caller, None)
+        self.new_callers.pop(caller, None)
+        self.used_at = trio.current_time()
+        caller.woken.set()
+
+    def give_up(self) -> None:
+        """Let each caller run the query itself, and so get an error of its own."""
+        self.last, self.stored = Update(-1, _UNKNOWN, _UNKNOWN), _UNKNOWN
+        for caller in list(self.callers):
+            self.release(caller)
+
+
+class Watches:
+    """All watches at one server: those of its clients, and those of its own process."""
+
+    def __init__(self, runner: QueryRunner) -> None:
+        self.runner = runner
+        self._groups: dict[Hashable, _Group] = {}
+
+    async def wait(self, key: Hashable, query: Query, seen: Any, after: Index = 0) -> Update | None:
+        """Wait for a result that differs from the caller's, and is not older than this call.
+
+        Return None if the query has failed, or the server stops. The caller then runs the query.
+
+        Args:
+            key: equal for those calls of one function that always have equal results.
+            query: the call.
+            seen: the `Update.fingerprint` of the caller's result.
+            after: the result must be from a later entry than this one.
+
+        """
+        loop, name = loop_of(self.runner.server), (query.path, query.code)
+        loop.pending.raise_if_closed()
+        if name not in self._groups:
+            self._groups[name] = _Group(self.runner, query, self._groups)
+            # The task serves many callers, so it must not inherit this one's context variables.
+            Context().run(loop.nursery.start_soon, self._run_group, name)
+        caller = _Caller(seen, max(after + 1, loop.applier.index))
+        await self._groups[name].wait(key, query, caller)
+        return caller.update
+
+    async def _run_group(self, name: Hashable) -> None:
+        try:
+            with suppress(QuorumError):  # the server has stopped
+                await self._groups[name].run()
+        finally:
+            for watch in self._groups.pop(name).watches.values():
+                watch.give_up()
+
+
+class _Group:
+    """The watches of one function, at one part of the object."""
+
+    def __init__(self, runner: QueryRunner, first: Query, groups: dict[Hashable, _Group]) -> None:
+        self._runner, self._server, self._machine = runner, runner.server, runner.machine
+        self._path, self._groups = first.path, groups
+        self._is_lookup = is_key_lookup(first.function) and not runner.machine.in_thread
+        self.watches: dict[Hashable, _SharedWatch] = {}
+        self._idle = trio.CancelScope()
+        """Cancelled to make the task look at its watches without a new entry."""
+        self._now = trio.lowlevel.current_clock().current_time
+        self._rests_until = self._now() - BURST_SECONDS
+
+    async def wait(self, key: Hashable, query: Query, caller: _Caller) -> None:
+        """Add a caller to the watch with this key, until it is woken."""
+        watch = self.watches.get(key) or self.watches.setdefault(key, _SharedWatch(query))
+        watch.callers[caller] = watch.new_callers[caller] = None
+        try:
+            last = watch.last
+            if self._outdated([watch]) or (
+                last.answer is _UNKNOWN and last.fingerprint != caller.seen
+            ):
+                watch.last, watch.stored = last._replace(applied=-1), _UNKNOWN
+                self._idle.cancel()
+            else:
+                watch.offer(caller, last._replace(applied=self._server.applied_index))
+            await caller.woken.wait()
+        finally:
+            watch.release(caller)
+
+    async def run(self) -> None:
+        """Keep the results current, until no watch is left."""
+        while self.watches:
+            began = self._now()
+            while self._now() < began + UNUSED_SECONDS:
+                await self._run_round(deadline=began + UNUSED_SECONDS)
+            self.watches = {
+                key: each
+                for key, each in self.watches.items()
+                if each.callers or each.used_at > began
+            }
+
+    async def _run_round(self, deadline: float) -> None:
+        """Run the outdated queries, and wait for a reason to do so again."""
+        index, began = self._server.applied_index, self._now()
+        self._idle = trio.CancelScope(deadline=deadline)
+        for watch in self._outdated([each for each in self.watches.values() if each.callers]):
+            try:
+                await self._refresh(watch)
+            except Exception:  # noqa: BLE001 - the query is the application's code
+                watch.give_up()
+            began = await self._rest(began)
+        await self._rest(began)
+        with self._idle:
+            await self._server.wait_applied(index + 1)
+
+    def _outdated(self, watches: list[_SharedWatch]) -> list[_SharedWatch]:
+        """Return the watches whose result may have changed since their last run."""
+        if not self._is_lookup:
+            index = self._server.applied_index
+            return [each for each in watches if each.last.applied != index]
+        try:
+            part = part_of(self._machine.state, self._path)
+            unchanged = None, self._machine.changes_outside(self._path)
+            return [
+                each
+                for each in watches
+                if each.other_changes not in unchanged
+                or each.stored is not (it := each.query).function(part, *it.args, **it.kwargs)
+            ]
+        except Exception:  # noqa: BLE001 - the run of the faulty watch raises it again
+            return watches
+
+    async def _refresh(self, watch: _SharedWatch) -> None:
+        query, index = watch.query, self._server.applied_index
+        watch.stored = _UNKNOWN
+        answer = await self._runner.answer(query)
+        watch.publish(Update(index, answer, digest(answer) if query.encode else [answer]))
+        if self._is_lookup and index == self._server.applied_index:
+            watch.stored = query.run(self._machine.state)
+            changes = self._machine.changes_outside(self._path)
+            watch.other_changes = None if never_changes(watch.stored) else changes
+
+    async def _rest(self, began: float) -> float:
+        """Sleep if the work since `began` exceeds this group's share. Return the time after that."""
+        now = self._now()
+        due = (now - began) * len(self._groups) / TIME_SHARE
+        earliest = max(self._rests_until, began - BURST_SECONDS)
+        self._rests_until = min(earliest + due, now + REST_SECONDS_MAX)
+        if self._rests_until > now:
+            await trio.sleep_until(self._rests_until)
+        return self._now()
