@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
-from itertools import islice
 
 from fastapi import FastAPI, Response
 
@@ -62,9 +61,13 @@ class Shop:
         """Count the orders and the invoices."""
         return {"orders": len(self.orders), "invoiced": self.invoiced}
 
-    def page(self, start: int, count: int) -> list[Order]:
-        """Return some of the orders, the oldest first."""
-        return list(islice(self.orders.values(), start, start + count))
+    def listing(self) -> list[Order]:
+        """Return all orders, the oldest first."""
+        return list(self.orders.values())
+
+    def find(self, key: str) -> Order | None:
+        """Return one order. Its customer can watch this."""
+        return self.orders.get(key)
 
 
 async def send_invoices(_run: Run) -> None:

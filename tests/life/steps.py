@@ -200,7 +200,7 @@ def recover(site: Site, random: Random) -> None:
 
 
 def strain(site: Site, random: Random) -> None:
-    """All machines at once send large batches, and then have slow writers or bad jobs."""
+    """All machines at once send large batches, then have slow writers, bad jobs or watchers."""
     folder = Path(mkdtemp(prefix="strain-", dir=site.home))
 
     def strain_from(machine: Machine) -> None:

@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
+from cbor2 import dumps
+
 from quorum.batteries import containers, sizes
+from quorum.calls import watches
 from quorum.calls.session import Session
 from quorum.objects.commands import CommandMethod
 from quorum.remote.service import Service
+from quorum.trio.loop import Loop
 from tests.sabotage.rows import Named, broken
 
 TYPES = "tests/quorum/objects/test_application_types.py::"
 SLOW = "tests/quorum/calls/test_slow_calls.py::"
 CLIENT = "tests/quorum/remote/test_client.py::"
+WATCHES = "tests/quorum/calls/test_watches.py::"
+QUERIES = "tests/quorum/calls/test_queries.py::"
 SIZES = "tests/quorum/batteries/test_sizes.py::"
 
 
 @broken(Named(TYPES + "test_a_result_that_would_arrive_changed_is_an_error"))
 def result_not_checked(patch):
     """A result is converted as its annotation says, whatever its value."""
-    patch.setattr(CommandMethod, "plain_result", lambda self, result: self._result.plain(result))
+    patch.setattr(CommandMethod, "encode_result", lambda it, result: dumps(it.plain_result(result)))
 
 
 @broken(Named(SIZES + "test_a_value_without_parts_counts_with_its_encoding"))
@@ -55,3 +63,15 @@ def waiting_caller_overtaken(patch):
     """A new caller takes the place in the window for which another one was woken."""
     free = vars(Session)["_free"].fget
     patch.setattr(Session, "_free", property(lambda session: free(session) + session._admitted))
+
+
+@broken(Named(WATCHES + "test_a_watch_of_a_key_sees_a_change_in_place"))
+def watched_value_taken_for_immutable(patch):
+    """A watch of a key sleeps for as long as the key has the same object."""
+    patch.setattr(watches, "never_changes", lambda _value: True)
+
+
+@broken(Named(QUERIES + "test_no_command_changes_a_result_while_a_thread_copies_it"))
+def commands_applied_during_copy(patch):
+    """Commands go on while a thread reads the object."""
+    patch.setattr(Loop, "paused", lambda _loop: nullcontext())

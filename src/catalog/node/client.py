@@ -161,7 +161,7 @@ class Registry(ABC):
 
         """
         request = _request(query, consistency, max_stale, datacenter)
-        return request.own_value(await self.ask(request))
+        return await request.own_value(await self.ask(request))
 
     def watch(
         self,
@@ -290,7 +290,7 @@ class Results(AsyncIterator[T], Generic[T]):
         pause = pauses(*WATCH_PAUSE_SECONDS, self._registry.random)
         while True:
             try:
-                last, self._last = self._last, await self._next_reply()
+                reply = await self._next_reply()
             except ServersNeeded:
                 raise
             except Unavailable:
@@ -299,9 +299,12 @@ class Results(AsyncIterator[T], Generic[T]):
                 if self._registry.nursery.cancel_scope.cancel_called:  # the registry is closed
                     raise
                 continue
-            self.connected = self._last.known_leader
-            if last is None or last.value != self._last.value:
-                return self._query.own_value(self._last)
+            self.connected = reply.known_leader
+            if self._last is None or self._last.value != reply.value:
+                value = await self._query.own_value(reply)
+                self._last = reply  # only now, because the caller may be cancelled before
+                return value
+            self._last = reply
 
     async def _next_reply(self) -> Reply[T]:
         ask, query = self._registry.ask, self._query

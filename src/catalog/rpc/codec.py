@@ -28,11 +28,12 @@ from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.columns import Columns, Make
 from quorum.objects.conversion import Form
+from quorum.objects.interruptible import Interruptible
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.records import field_hints
 from quorum.objects.schema import Schema
 from quorum.objects.translation import read_answer, read_request
-from quorum.objects.tuples import TUPLE_DECODERS, loads_with_tuples
+from quorum.objects.tuples import BYTES_AT_ONCE_MAX, TUPLE_DECODERS, loads_with_tuples
 from quorumkit.caching import per_type
 from quorumkit.strict_cbor import options_for_values
 
@@ -238,7 +239,7 @@ def _loads(
         raise ProtocolError(f"{len(data)} bytes for {_name(kind)}; the limit is {bytes_max}")
     if kind is None and data == NULL:
         return None
-    stream = io.BytesIO(data)
+    stream = Interruptible(data) if len(data) > BYTES_AT_ONCE_MAX else io.BytesIO(data)
     try:
         if strict:
             plain = cbor2.load(stream, max_depth=REQUEST_DEPTH_MAX, **options_for_values(len(data)))

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable, Mapping
+from functools import partial
 from types import new_class
 from typing import Any, ClassVar, Final, Generic, Self, TypeVar, get_args, get_origin
 
 import attrs
+import trio
 from attrs import field, frozen
 from attrs.validators import instance_of
 
@@ -23,6 +25,7 @@ from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_typ
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.content import Store
 from catalog.store.immutable import is_immutable
+from quorum.objects.large_results import is_large
 from quorum.objects.object_graph import LOCAL
 from quorum.objects.records import field_hints
 from quorumkit.caching import per_type
@@ -135,11 +138,12 @@ class QueryRequest(Blocking, Request[Reply[T_co]], Query[T_co]):
         frame = dumps(evolve_unchecked(result, value=None), Reply[Any])
         return frame.replace(NULL, result.encoding.encoded(), 1)
 
-    def own_value(self, reply: Reply[T]) -> T:
+    async def own_value(self, reply: Reply[T]) -> T:
         """Return the value of a reply; a copy if it is shared and the reader could change it."""
         if reply.encoding is None or _is_immutable(self.value_type):
             return reply.value
-        copy: T = arrived(reply.value, self.value_type, "result", compare=False)
+        make = partial(arrived, reply.value, self.value_type, "result", compare=False)
+        copy: T = await trio.to_thread.run_sync(make) if is_large(reply.value) else make()
         return copy
 
 

@@ -11,23 +11,52 @@ answers for that reader.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from typing import Any, Final, TypeAlias, cast
 
+import trio
 from attrs import frozen
 
+from catalog.errors import ProtocolError
 from catalog.rpc.codec import Deferred, dumps
+from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import UNRESTRICTED, Caller
 from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.query import QueryRequest, UserQueryRequest
+from catalog.store.schema import check_result
 from catalog.store.store import Found, ReplicatedStore
+from quorum.objects.large_results import is_large
 
 RUNS_MAX: Final = 256
 """The runs that a server keeps; a further one replaces the oldest."""
 KEEP_SECONDS: Final = 5.0
 """A run is forgotten after this time. The readers that share it all come soon after a change."""
+ROWS_UNCOUNTED_MAX: Final = 2000
+"""A built-in query with at most this many rows counts as small, without a look at its values."""
 
 Question: TypeAlias = tuple[Callable[[Caller], object], object]
 """A check of the reader's permissions that a query has made, and its result."""
+
+
+class LargeResult:
+    """A result that is checked and encoded in a thread. Rows never change, so commands go on."""
+
+    def __init__(self, query: QueryRequest[Any], encoding: Deferred) -> None:
+        self._query, self._encoding = query, encoding
+        self._lock = trio.Lock()
+        self._is_prepared = False
+
+    async def prepare(self) -> None:
+        """Do that once for all readers; raise as `check_result` does."""
+        async with self._lock:
+            if not self._is_prepared:
+                await trio.to_thread.run_sync(self._prepare)
+
+    def _prepare(self) -> None:
+        check_result(self._query, self._encoding.value)
+        with suppress(ProtocolError):  # the size limit of messages does not concern local readers
+            self._encoding.encoded()
+        self._is_prepared = True
 
 
 @frozen
@@ -40,6 +69,7 @@ class Run:
     questions: tuple[Question, ...] = ()
     applied: int = 0
     time: float = 0.0
+    large_result: LargeResult | None = None
 
 
 class _Interviewed:
@@ -75,7 +105,7 @@ class SharedRuns:
         """Return a current run of a query."""
         if query.after is None and not isinstance(query, UserQueryRequest):
             # For built-in queries, running is cheaper than looking for a shared run.
-            return Run(self._find(query))
+            return _with_checked_result(Run(self._find(query)), query)
         caller = query.caller
         fields = dumps(query.without_options())
         for_all: tuple[object, ...] = (
@@ -105,7 +135,8 @@ class SharedRuns:
             query = evolve_unchecked(query, caller=cast("Caller", reader))
         found = self._find(query)
         encoding = Deferred(found[0], query.value_type)
-        return Run(found, encoding, tuple(reader.questions), self._store.applied, now)
+        run = Run(found, encoding, tuple(reader.questions), self._store.applied, now)
+        return _with_checked_result(run, query)
 
     def _is_valid(self, run: Run, query: QueryRequest[Any]) -> bool:
         # A reader that waits for a change cares only about the rows that the query has read, so a
@@ -119,3 +150,16 @@ class SharedRuns:
     def _has_same_rows(self, run: Run) -> bool:
         db, (_, index, topics) = self._store, run.found
         return all(db[db.tables[name]].index_of(*group) <= index for name, *group in topics)
+
+
+def _with_checked_result(run: Run, query: QueryRequest[Any]) -> Run:
+    """Check a small result now, and leave a large one to its `LargeResult`."""
+    value = run.found[0]
+    has_many_rows = type(value) is tuple and len(value) > ROWS_UNCOUNTED_MAX
+    if value is None or (is_ours(type(query)) and not has_many_rows):
+        return run
+    if not is_large(value):
+        check_result(query, value)
+        return run
+    encoding = Deferred(value, query.value_type)
+    return evolve_unchecked(run, encoding=encoding, large_result=LargeResult(query, encoding))

@@ -16,6 +16,7 @@ from contextvars import Context
 from functools import partial
 from itertools import chain
 from logging import ERROR
+from traceback import format_tb
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.errors import ProtocolError
@@ -65,6 +66,9 @@ Found: TypeAlias = tuple[T, int, tuple[Topic, ...]]
 
 TRIGGER_DEPTH_MAX: Final = 32  # part of the replicated behaviour: it must not change
 """Triggers may cause further triggers up to this depth. A cycle would never end."""
+TRACEBACKS_MAX: Final = 256
+FRAMES_MAX: Final = 30
+"""How many tracebacks a server keeps for the senders of commands, and the frames in each."""
 DIGEST_INLINE_BYTES_MAX: Final = 32 * 1024
 """Up to this many bytes of a digest are encoded in the event loop, and the rest in a thread."""
 
@@ -86,6 +90,9 @@ class ReplicatedStore(Store):
         """
         self.last_commands: list[tuple[Command[Any], ActiveSchema | None]] = []
         """The commands of the last call of `apply`, each with the schemas that were active."""
+        self.tracebacks: dict[int, str] = {}
+        """The frames of the last failed commands, by index. They differ between servers, so they
+        are no part of an outcome. They lack the exception's text, which may contain secrets."""
         self._changed: dict[Topic, None] = {}
         self._set_contents({table: table.create(self, table) for table in self.tables.values()})
         results = {result_key(tag): kind.RESULT for tag, kind in schema.commands.items()}
@@ -96,14 +103,14 @@ class ReplicatedStore(Store):
 
     # Queries.
 
-    def find(self, query: Query[T]) -> Found[T]:
-        """Run a query, and note what it reads."""
+    def find(self, query: Query[T], *, check: bool = True) -> Found[T]:
+        """Run a query, and note what it reads. Without `check`, call `check_result` yourself."""
         query = request_for(query)
         reads = self.reads = {}
         self.caller = query.caller
         try:
             value = query.run(self)
-            if value is not None:
+            if check and value is not None:
                 check_result(query, value)
             return value, max(reads.values()) if reads else 0, tuple(reads)
         except Refuse as refusal:
@@ -215,6 +222,9 @@ class ReplicatedStore(Store):
                 ERROR, "command_failed", text, command=name, index=self.applied, exc_info=True
             )
             self.undo()
+            self.tracebacks[self.applied] = "".join(format_tb(error.__traceback__, -FRAMES_MAX))
+            if len(self.tracebacks) > TRACEBACKS_MAX:
+                del self.tracebacks[next(iter(self.tracebacks))]
             text = (
                 f"the command {name} in entry {self.applied} raised {type(error).__name__}: the "
                 f"log of each server has the traceback"

@@ -28,12 +28,10 @@ from quorum.machine.child_process import ChildLost
 from quorum.machine.state_machine import ServerTraceback
 from quorum.objects.commands import Path
 from quorum.objects.failures import details_of
-from quorum.objects.object_graph import SCALARS, has_more_values
+from quorum.objects.large_results import is_large, is_simulated
+from quorum.objects.object_graph import SCALARS
 from quorum.objects.replicated_object import Replicated, part_of
 from quorum.trio.server import Server, loop_of, refuse_if_outvoted
-
-INLINE_VALUES_MAX: Final = 10_000
-"""A result of more values is exported outside the event loop."""
 
 INLINE_SECONDS_MAX: Final = 0.05
 """A query that has taken longer runs in a thread the next time."""
@@ -86,8 +84,7 @@ class QueryRunner:
         self._seconds: dict[Hashable, float] = {}
         """The duration of the last run of each function."""
         self._offloaded = trio.CapacityLimiter(OFFLOADED_MAX)
-        self.is_simulated = hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
-        """True with trio's `MockClock`, which would leap ahead while a thread works."""
+        self._is_simulated = is_simulated()
 
     async def answer(self, query: Query) -> Any:
         """Return the exported result of a query."""
@@ -105,7 +102,7 @@ class QueryRunner:
 
     def answer_or_postpone(self, query: Query) -> Any:
         """Answer in the event loop, or raise `Postponed` if that may take long."""
-        if self.is_simulated:
+        if self._is_simulated:
             return self.answer_here(query)
         refuse_if_outvoted(self.server)
         code = query.code
@@ -119,14 +116,14 @@ class QueryRunner:
         if may_be_slow:
             raise Postponed(partial(self._answer_outside_loop, query))
         result = self._run_timed(query, code)
-        if _is_large(result):
+        if is_large(result):
             index = self.server.applied_index
             raise Postponed(partial(self._answer_outside_loop, query, result, index))
         return query.export(result)
 
     async def copy(self, answer: Any) -> Any:
         """Return a copy of a result that is already exported."""
-        if self.is_simulated or not _is_large(answer):
+        if not is_large(answer):
             return deepcopy(answer)
         return await trio.to_thread.run_sync(deepcopy, answer, limiter=self._offloaded)
 
@@ -147,7 +144,7 @@ class QueryRunner:
                 refuse_if_outvoted(self.server)
                 if index != self.server.applied_index:
                     result = await _in_thread(self._run_timed, query, query.code)
-                if not _is_large(result):
+                if not is_large(result):
                     return query.export(result)
                 if query.encode is None:
                     return await _in_thread(query.export, result)
@@ -162,7 +159,3 @@ class QueryRunner:
 
 def _in_thread(function: Callable[..., Any], *args: Any) -> Awaitable[Any]:
     return trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
-
-
-def _is_large(result: Any) -> bool:
-    return type(result) not in SCALARS and has_more_values(result, INLINE_VALUES_MAX)

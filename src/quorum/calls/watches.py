@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from contextlib import suppress
 from contextvars import Context
+from threading import current_thread, main_thread
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -34,7 +35,7 @@ BURST_SECONDS: Final = 0.05
 """A group may save up its share of this much time, so that cheap queries run without a delay."""
 
 REST_SECONDS_MAX: Final = 10.0
-"""The longest rest after one run, which may only have seemed slow because the process was paused."""
+"""The longest rest after one run, which may have been slow because the process was paused."""
 
 UNUSED_SECONDS: Final = 2.0
 """A watch without callers is kept this long, because they usually ask again at once."""
@@ -55,6 +56,9 @@ class Update(NamedTuple):
     """Equal for equal results: the digest of an encoded answer, or else a list of the answer."""
 
 
+_NO_RESULT: Final = Update(-1, _UNKNOWN, _UNKNOWN)
+
+
 @define(eq=False)
 class _Caller:
     seen: Any
@@ -69,7 +73,7 @@ class _SharedWatch:
     """A query with its arguments, its last result, and the callers that wait for another one."""
 
     query: Query
-    last: Update = Update(-1, _UNKNOWN, _UNKNOWN)
+    last: Update = _NO_RESULT
     callers: dict[_Caller, None] = field(factory=dict)
     new_callers: dict[_Caller, None] = field(factory=dict)
     """Those of the callers that are not known to have the `last` result."""
@@ -105,7 +109,7 @@ class _SharedWatch:
 
     def give_up(self) -> None:
         """Let each caller run the query itself, and so get an error of its own."""
-        self.last, self.stored = Update(-1, _UNKNOWN, _UNKNOWN), _UNKNOWN
+        self.last, self.stored = _NO_RESULT, _UNKNOWN
         for caller in list(self.callers):
             self.release(caller)
 
@@ -199,6 +203,10 @@ class _Group:
                 await self._refresh(watch)
             except Exception:  # noqa: BLE001 - the query is the application's code
                 watch.give_up()
+            except SystemExit:
+                if current_thread() is main_thread():  # it may come from a signal handler
+                    raise
+                watch.give_up()
             began = await self._rest(began)
         await self._rest(began)
         with self._idle:
@@ -232,7 +240,7 @@ class _Group:
             watch.other_changes = None if never_changes(watch.stored) else changes
 
     async def _rest(self, began: float) -> float:
-        """Sleep if the work since `began` exceeds this group's share. Return the time after that."""
+        """Sleep if the work since `began` exceeds this group's share. Return the new time."""
         now = self._now()
         due = (now - began) * len(self._groups) / TIME_SHARE
         earliest = max(self._rests_until, began - BURST_SECONDS)

@@ -59,7 +59,7 @@ _SHARED: Final = ""
 """The key, among a call's arguments, of the list of objects that occur more than once in them."""
 
 _WITH_MISMATCHES: Final = b"\x1c"
-"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so a client of 0.4 cannot misread it."""
+"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so that 0.4 cannot misread it."""
 
 _MARK: Final = "__quorum_command__"
 

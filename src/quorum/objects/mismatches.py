@@ -46,7 +46,7 @@ class TolerantForm:
         """Returns the conversions for the annotation of a part."""
 
     def plain(self, value: Any) -> Any:
-        """Convert a value to types that CBOR supports; raise TypeError for an unknown class."""
+        """Convert a value to types that CBOR supports. The caller checks that it comes back."""
         return self.hooks_of(self._annotation).plain(value)
 
     def typed(self, plain: Any) -> Any:
@@ -83,7 +83,7 @@ class TolerantForm:
             if kept := _if_unchanged(hooks, value):
                 return kept[0]
             if own is kind or self._classes.get(own.__name__) is not own:
-                raise TypeError(f"{value!r:.100} is not of a supported type")
+                return form.plain(value)  # the caller's comparison then names its place
             return {MISMATCH: [own.__name__, self.hooks_of(own).plain(value)]}
 
         def typed(data: Any) -> Any:
@@ -148,7 +148,7 @@ def _if_unchanged(hooks: Hooks, value: Any) -> list[Any]:
 
 
 def _is_record(kind: Any) -> bool:
-    return isinstance(kind, type) and field_names(kind) is not None
+    return isinstance(kind, type) and (is_model(kind) or field_names(kind) is not None)
 
 
 def _has_fixed_length(kind: Any) -> bool:

@@ -9,9 +9,6 @@ import cbor2
 from quorum.machine.result_codec import TUPLE_TAG
 from quorum.objects.interruptible import Interruptible
 
-UNINTERRUPTED_BYTES_MAX: Final = 256 << 10
-"""Other threads can run while a larger value is decoded."""
-
 
 class UntypedTuple(tuple[Any, ...]):
     """The converted form of a tuple in a result that has no annotation, or only `Any`."""
@@ -30,6 +27,9 @@ _UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _write}
 
 _MARK: Final = cbor2.dumps(cbor2.CBORTag(TUPLE_TAG, 0))[:-1]
 
+BYTES_AT_ONCE_MAX: Final = 256 << 10
+"""Other threads can run while a larger value is decoded."""
+
 TUPLE_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items)}
 """The `semantic_decoders` of `cbor2.loads` that read marked tuples."""
 
@@ -43,7 +43,7 @@ def dumps_with_tuples(plain: Any) -> bytes:
 
 def loads_with_tuples(data: bytes) -> Any:
     """Decode CBOR in which tuples may be marked."""
-    if len(data) > UNINTERRUPTED_BYTES_MAX:
+    if len(data) > BYTES_AT_ONCE_MAX:
         return cbor2.load(Interruptible(data), semantic_decoders=TUPLE_DECODERS)
     if _MARK in data:
         return cbor2.loads(data, semantic_decoders=TUPLE_DECODERS)

@@ -39,6 +39,7 @@ from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import Path, command_of, marked
 from quorum.objects.expiring import Expiring
 from quorum.objects.key_lookups import never_changes
+from quorum.objects.large_results import is_simulated
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.objects.running import serving
@@ -464,7 +465,7 @@ async def open_replica(
         await nursery.start(activate_release, server, machine)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
-        if not session.queries.is_simulated:
+        if not is_simulated():
             nursery.start_soon(try_snapshots, server, machine)
         Service(server, links, session.watches).accept_clients()
         with serving(machine.holds):

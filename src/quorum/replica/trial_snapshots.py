@@ -23,7 +23,7 @@ PAUSE_COSTS: Final = 50
 
 async def try_snapshots(server: Server, machine: Replicated[Any]) -> None:
     """Run until the server stops."""
-    tried, seconds = 0, 0.0
+    tried, seconds, had_failed = 0, 0.0, False
     with suppress(QuorumError):
         while True:
             await trio.sleep(max(PAUSE_SECONDS_MIN, PAUSE_COSTS * seconds))
@@ -33,7 +33,8 @@ async def try_snapshots(server: Server, machine: Replicated[Any]) -> None:
             with suppress(SnapshotFailed, ChildLost):
                 has_failed = not await _can_be_saved(server, machine)
                 tried, seconds = changes, trio.current_time() - began
-                if has_failed != bool(server.statistics().why_not_saved):
+                if has_failed != had_failed:
+                    had_failed = has_failed
                     await server.take_snapshot()
 
 

@@ -37,7 +37,7 @@ class Offloader:
         return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
 
     async def collect(self, data: SnapshotData) -> bytes:
-        """Wait for all chunks of `run`, while commands are applied. Repeat both after `ChildLost`."""
+        """Wait for all chunks of `run`. Commands may go on. After `ChildLost`, begin again."""
         if isinstance(data, bytes):
             return data
         try:

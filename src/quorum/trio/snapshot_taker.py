@@ -263,5 +263,6 @@ def _not_taken(error: Exception) -> SnapshotFailed:
         f"the state machine raised {error!r:.400} while taking a snapshot. This server goes on, "
         f"and its log grows until a snapshot succeeds. If a stored value is the cause, keep the "
         f"servers running, and replace or delete it with a command. If that needs new code, stop "
-        f"all servers, add a command without changing the others, and start them again"
+        f"all servers, add a command without changing the others, run `quorum accept` for each, "
+        f"and start them again"
     )

@@ -12,8 +12,6 @@ from tests.life.load import Batch, Orders
 from tests.life.machines import SECRET, Machine
 from tests.life.waiting import NotYet
 
-ORDERS_PER_PAGE = 2500
-
 NEW_FIELD_AND_COMMAND = """\
     discount_{release}: int = 0
 
@@ -54,19 +52,14 @@ class ReplicatedClass(Kind):
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:
         program = Path(__file__).with_name("bad_jobs.py")
         run(machine, f"python -P {program} {machine} {machine.address} {folder}")
+        run(machine, f"python -P {program.with_name('customers.py')} {machine.address}")
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
-        orders: Orders = {}
-        while True:
-            try:
-                # Each page has its own client, because a busy one moves to the leader.
-                with connect(machine.address, secret=SECRET) as shop:
-                    page = shop.read(Shop.page, len(orders), ORDERS_PER_PAGE)
-            except ProposalError as error:
-                raise NotYet(f"{machine} does not list its orders: {error}") from None
-            orders |= {order.key: order.note for order in page}
-            if len(page) < ORDERS_PER_PAGE:
-                return orders
+        try:
+            with connect(machine.address, secret=SECRET) as shop:
+                return {order.key: order.note for order in shop.read(Shop.listing)}
+        except ProposalError as error:
+            raise NotYet(f"{machine} does not list its orders: {error}") from None
 
     def expected_summary(self, orders: int, machines: list[Machine]) -> dict[str, object]:
         """The watcher has seen the last order, and the job has run since then."""

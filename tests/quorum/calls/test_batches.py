@@ -430,12 +430,15 @@ def test_a_query_that_exits_reaches_only_its_own_thread(kind, method):
         assert notes.do(Notes.add, 1) == 1
 
 
-async def test_a_signal_handler_can_exit_during_a_clients_query():
+async def test_a_signal_handler_can_exit_during_a_clients_query(monkeypatch):
     """It runs in the main thread, within whatever runs there."""
-    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(15))
+    monkeypatch.setattr("quorum.calls.queries.INLINE_SECONDS_MAX", 60)
+    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
     try:
         with pytest.RaisesGroup(SystemExit, allow_unwrapped=True, flatten_subgroups=True):
             async with opened("client") as (notes, _):
+                await notes.read(Notes.terminated)  # the first run is in another thread
+                signal.signal(signal.SIGTERM, lambda *_: sys.exit(15))
                 await notes.read(Notes.terminated)
     finally:
         signal.signal(signal.SIGTERM, before)

@@ -178,10 +178,8 @@ async def test_rows_reach_a_client_unchanged_or_not_at_all(tmp_path):
     async with sales(tmp_path) as (_, client):
         with pytest.raises(quorum.AppliedWithoutResult, match="annotation"):
             await client.do(Sales.add, None, 19.99)
-        with pytest.raises(TypeError, match=r"result\[1\]\[0\]` would arrive as 'None'"):
-            await client.read(Sales.rows)
-        with pytest.raises(TypeError, match="would arrive"):
-            await anext(client.watch(Sales.rows))
+        assert await client.read(Sales.rows) == [("red", 1), (None, 19.99)]
+        assert await anext(client.watch(Sales.rows)) == [("red", 1), (None, 19.99)]
         assert await client.read(Sales.any_rows) == [("red", 1), (None, 19.99)]
 
 
@@ -195,9 +193,9 @@ class Blocker:
     def touch(self) -> None:
         """Do nothing."""
 
-    def report(self) -> int:
-        self.runs.append("query")
-        time.sleep(1)
+    def report(self, seconds: int) -> int:
+        self.runs.append(f"{seconds} s")
+        time.sleep(seconds)
         return 7
 
 
@@ -208,6 +206,7 @@ async def test_a_query_that_blocks_its_server_runs_once(monkeypatch):
     address, options = parts()
     with blocking.open_replica("a", Blocker(), **options):  # in another thread than the client
         async with quorum.connect(address, timeout=10) as client:
-            assert await client.read(Blocker.report) == 7
+            await client.read(Blocker.report, 0)  # now the server takes the query for quick
+            assert await client.read(Blocker.report, 1) == 7
 
-    assert RUNS == ["query"]
+    assert RUNS.count("1 s") == 1

@@ -217,13 +217,18 @@ def many_jobs() -> Jobs:
     return Jobs({str(at): Job(one, ["a"], {}, Model(), at, []) for at in range(BLOCK + 1)})
 
 
-@pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
+@pytest.mark.parametrize("change", CHANGES)
 def test_one_value_that_would_change_is_refused_among_many(change):
-    """It is in the last block."""
+    """It is in the last block. If its type is supported, it is kept instead."""
     machine = Replicated(Jobs())
     machine.state = many_jobs()
-    change(machine.state.jobs[str(BLOCK)])
+    CHANGES[change](machine.state.jobs[str(BLOCK)])
 
+    if change in ("a subclass of a record", "a tuple for a list", "a number for a text"):
+        state = machine.state
+        machine.restore(machine.snapshot())
+        assert difference(state, machine.state, DEPTH_MAX) is None
+        return
     with pytest.raises(ValueError, match=rf"jobs\['{BLOCK}'\]"):
         machine.snapshot()
 

@@ -55,7 +55,7 @@ class Shop:
 UNSUPPORTED = [
     ("opened", NOON.replace(fold=1)),
     ("stock", defaultdict(count().__next__)),
-    ("stock", {"tea": 1.5}),
+    ("stock", {"tea": range(2)}),
     ("anything", nested(250)),
     ("anything", nested(450)),
     ("anything", object()),

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from quorum.objects.large_results import is_large_answer
 from quorum.remote.core.choice import Dial
 from quorum.remote.core.client import ClientCore, closed
 from quorum.remote.core.connection import ClientConnection
@@ -53,6 +54,8 @@ class TrioDriver(ClientDriver):
     async def run(self, call: RemoteCall[R]) -> R:
         """Make a call, and return its result."""
         await self.wait(call)
+        if is_large_answer(call.answer) and not call.writes:  # this loop may also run a server
+            return await trio.to_thread.run_sync(call.result)
         return call.result()
 
     async def wait(self, call: RemoteCall[Any]) -> None:

@@ -1,0 +1,32 @@
+"""Decides which results are too large to be converted in the event loop, which also runs Raft."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import trio
+
+from quorum.objects.object_graph import SCALARS, has_more_values
+
+INLINE_VALUES_MAX: Final = 10_000
+"""A result of more values is encoded or copied outside the event loop."""
+
+INLINE_BYTES_MAX: Final = 256 << 10
+"""A larger answer is decoded outside the event loop."""
+
+
+def is_large(result: Any) -> bool:
+    """Return whether a result should be encoded or copied outside the event loop."""
+    if type(result) in SCALARS:
+        return False
+    return has_more_values(result, INLINE_VALUES_MAX) and not is_simulated()
+
+
+def is_large_answer(answer: object) -> bool:
+    """Return whether these are bytes that should be decoded outside the event loop."""
+    return type(answer) is bytes and len(answer) > INLINE_BYTES_MAX and not is_simulated()
+
+
+def is_simulated() -> bool:
+    """Return True with trio's `MockClock`, which would leap ahead while a thread works."""
+    return hasattr(trio.lowlevel.current_clock(), "autojump_threshold")

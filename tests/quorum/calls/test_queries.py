@@ -1,0 +1,185 @@
+"""Large results and slow queries leave the event loop. Callers can see errors and the state."""
+
+import asyncio
+import json
+import os
+import threading
+import traceback
+from decimal import Decimal
+
+import cbor2
+import pytest
+import trio
+from attrs import define, evolve, field
+
+import quorum
+from quorum import aio, blocking, command
+from quorum.calls.queries import Query
+from quorum.cli.app import main
+from quorum.machine import result_codec
+from quorum.machine.state_machine import error_of
+from quorum.objects import commands, large_results
+from quorum.objects.failures import details_for_client, failure_of
+from tests.quorum.calls.test_slow_calls import CONFIG, parts
+from tests.quorum.disk_cluster import until
+
+
+def tax_rate_of(country):
+    return {"DE": 19}[country]
+
+
+@define
+class Order:
+    total: Decimal
+
+
+@define
+class Shop:
+    orders: list[Order] = field(factory=list)
+
+    @command
+    def add(self, count: int, country: str = "DE") -> None:
+        self.orders += [Order(Decimal(tax_rate_of(country))) for _ in range(count)]
+
+    def listing(self) -> list[Order]:
+        return self.orders
+
+    def tax(self, country: str) -> int:
+        return int(tax_rate_of(country))
+
+
+ORDERS = [Order(Decimal(19))] * 50
+
+
+@pytest.fixture(autouse=True)
+def _few_orders_are_large(monkeypatch):
+    monkeypatch.setattr(large_results, "INLINE_VALUES_MAX", 20)
+    monkeypatch.setattr(large_results, "INLINE_BYTES_MAX", 20)
+
+
+@pytest.mark.parametrize("fork", [True, False])
+async def test_a_large_result_is_encoded_once_outside_the_loop(fork, monkeypatch, tmp_path):
+    """The query is known to be quick, so only the size of its result shows the danger."""
+    encode, loop = commands.CommandMethod._encode_checked, (os.getpid(), threading.get_ident())
+
+    def note_place(*arguments):
+        with (tmp_path / "places").open("a") as places:
+            places.write("loop " if (os.getpid(), threading.get_ident()) == loop else "outside ")
+        return encode(*arguments)
+
+    address, options = parts()
+    options["config"] = evolve(CONFIG, fork=fork)
+    async with quorum.open_replica("a", Shop(), **options), quorum.connect(address) as shop:
+        watch = shop.watch(Shop.listing)
+        assert await anext(watch) == []
+        await shop.do(Shop.add, 50)
+        monkeypatch.setattr(commands.CommandMethod, "_encode_checked", note_place)
+        assert await shop.read(Shop.listing) == await anext(watch) == ORDERS
+    assert (tmp_path / "places").read_text() == "outside outside "
+
+
+async def test_no_command_changes_a_result_while_a_thread_copies_it(monkeypatch):
+    """Raft commits the command meanwhile."""
+    export, began, may_end = Query.export, threading.Event(), threading.Event()
+
+    def export_slowly(query, result):
+        began.set()
+        assert may_end.wait(20)
+        return export(query, result)
+
+    async def write():
+        await until(began.is_set)
+        commit = shop.server.statistics().commit
+        calls.start_soon(shop.do, Shop.add, 1)
+        await until(lambda: shop.server.statistics().commit > commit)
+        may_end.set()
+
+    monkeypatch.setattr(Query, "export", export_slowly)
+    async with quorum.open_replica("a", Shop(), **parts()[1]) as shop, trio.open_nursery() as calls:
+        await shop.do(Shop.add, 50)
+        calls.start_soon(write)
+        assert await shop.read(Shop.listing) == ORDERS
+
+
+def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
+    """`read`, `peek` and `watch` take different ways to the trio thread."""
+    in_loop = []
+
+    def note_copy(order, _memo):
+        in_loop.append(trio.lowlevel.in_trio_run())
+        return Order(order.total)
+
+    async def use_asyncio():
+        async with aio.open_replica("a", Shop(), **parts()[1]) as shop:
+            await shop.do(Shop.add, 50)
+            assert await shop.read(Shop.listing) == await shop.peek(Shop.listing) == ORDERS
+            assert await anext(shop.watch(Shop.listing)) == ORDERS
+
+    monkeypatch.setattr(Order, "__deepcopy__", note_copy, raising=False)
+    asyncio.run(use_asyncio())
+    with blocking.open_replica("a", Shop(), **parts()[1]) as shop:
+        shop.do(Shop.add, 50)
+        assert shop.read(Shop.listing) == shop.peek(Shop.listing) == ORDERS
+        assert next(shop.watch(Shop.listing)) == ORDERS
+    assert set(in_loop) == {False}
+
+
+def test_a_slow_query_of_a_client_never_runs_in_the_loop(monkeypatch):
+    """The server keeps answering, so the client has no reason to ask another one."""
+    in_loop = []
+    monkeypatch.setattr("quorum.calls.queries.INLINE_SECONDS_MAX", -1)
+    monkeypatch.setitem(
+        globals(), "tax_rate_of", lambda _: in_loop.append(trio.lowlevel.in_trio_run()) or 7
+    )
+    address, options = parts()
+    with blocking.open_replica("a", Shop(), **options), blocking.connect(address) as shop:
+        assert [shop.read(Shop.tax, "FR") for _ in range(2)] == [7, 7]
+    assert in_loop == [False, False]
+
+
+def test_an_exception_reaches_the_caller_with_its_traceback():
+    """The bug is two calls deep, in a command or in a query."""
+
+    async def add_in_asyncio():
+        async with aio.connect(address) as shop:
+            await asyncio.gather(shop.do(Shop.add, 1), shop.do(Shop.add, 1, "FR"))
+
+    address, options = parts()
+    with (
+        blocking.open_replica("a", Shop(), **options) as replica,
+        blocking.connect(address) as client,
+    ):
+        for call in (
+            lambda: replica.do(Shop.add, 1, "FR"),
+            lambda: client.do(Shop.add, 1, "FR"),
+            lambda: client.read(Shop.tax, "FR"),
+            lambda: asyncio.run(add_in_asyncio()),
+        ):
+            with pytest.raises(KeyError) as raised:
+                call()
+            assert "in tax_rate_of" in "".join(traceback.format_exception(raised.value))
+
+
+def test_a_traceback_is_not_stored_and_does_not_disturb_an_older_client():
+    """Sessions are replicated, and the paths of files differ between machines."""
+    with pytest.raises(KeyError) as raised:
+        tax_rate_of("FR")
+    failed = failure_of(raised.value)
+    stored = result_codec.encode(failed, bytes_max=9999)
+    assert stored == result_codec.encode(failure_of(KeyError("FR")), bytes_max=9999)
+    error = error_of(failed)
+    assert isinstance(error, quorum.CommandFailed)
+    assert cbor2.loads(details_for_client(error)) == cbor2.loads(failed.details)
+
+
+def test_show_prints_the_object_or_one_field(capsys):
+    """The command does not know the class."""
+    address, options = parts()
+    with blocking.open_replica("a", Shop(), **options) as shop:
+        shop.do(Shop.add, 50)
+        assert main(["show", address]) == 0
+        assert json.loads(capsys.readouterr().out) == {"orders": [{"total": "19"}] * 50}
+        assert main(["show", address, "orders.3.total"]) == 0
+        assert capsys.readouterr().out == '"19"\n'
+        assert main(["show", address, "order"]) == 1
+        assert "it has orders" in capsys.readouterr().err

@@ -1,0 +1,179 @@
+"""Idle watches cost a write little, and miss no change. The tests count runs of queries."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from attrs import define, field
+
+import quorum
+from quorum import command
+from quorum.batteries import Dict, Leases, Locks, Set
+from quorum.calls import watches
+from quorum.calls.queries import Query
+from quorum.testing import open_cluster
+from tests.quorum.calls.test_slow_calls import parts
+from tests.quorum.disk_cluster import until
+
+
+@define
+class Shop:
+    orders: int = 0
+    flags: Dict[str, list[str]] = field(factory=Dict)
+    leases: Leases[str] = field(factory=Leases)
+    locks: Locks = field(factory=Locks)
+    names: Set[str] = field(factory=Set)
+
+    @command
+    def order(self) -> None:
+        self.orders += 1
+
+    @command
+    def enable(self, flag: str, customer: str) -> None:
+        self.flags.items.setdefault(flag, []).append(customer)
+
+    def all_flags(self) -> dict[str, list[str]]:
+        return self.flags.items
+
+    def share(self) -> float:
+        return 1 / (1 - self.orders)
+
+
+@pytest.fixture
+def runs(monkeypatch):
+    """The queries whose results were encoded or copied."""
+    found, export = [], Query.export
+    monkeypatch.setattr(Query, "export", lambda it, result: found.append(it) or export(it, result))
+    return found
+
+
+@pytest.fixture(params=["replica", "client"])
+def open_shop(request):
+    @asynccontextmanager
+    async def opened():
+        address, options = parts()
+        async with (
+            quorum.open_replica("a", Shop(), **options) as replica,
+            quorum.connect(address, Shop) as client,
+            trio.open_nursery() as nursery,
+        ):
+            await replica.do(Shop.enable, "beta", "eva")
+            yield replica if request.param == "replica" else client, Watchers(replica, nursery)
+            nursery.cancel_scope.cancel()
+
+    return opened
+
+
+class Watchers:
+    def __init__(self, replica, nursery):
+        self.groups, self._nursery, self._count = replica._session.watches._groups, nursery, 0
+
+    def follow(self, watch):
+        """Return the list that gets the results."""
+
+        async def collect():
+            async for result in watch:
+                results.append(result)  # noqa: PERF401 - the test looks meanwhile
+
+        results: list[object] = []
+        self._count += 1
+        self._nursery.start_soon(collect)
+        return results
+
+    def are_idle(self):
+        shared = [each for group in self.groups.values() for each in group.watches.values()]
+        return sum(len(each.callers) - len(each.new_callers) for each in shared) == self._count
+
+
+async def test_equal_watches_share_one_run(open_shop, runs):
+    """Each watcher still gets an object of its own."""
+    async with open_shop() as (shop, watchers):
+        seen = [watchers.follow(shop.watch(Shop.all_flags)) for _ in range(12)]
+        await until(watchers.are_idle)
+        runs.clear()
+        for _ in range(5):
+            await shop.do(Shop.order)
+        await shop.do(Shop.enable, "beta", "bo")
+        await until(lambda: all(each[1:] == [{"beta": ["eva", "bo"]}] for each in seen))
+        assert len(runs) < len(seen)
+        assert seen[0][1] is not seen[1][1]
+
+
+@pytest.mark.parametrize(
+    ("name", "query", "write", "rest"),
+    [
+        ("leases", Leases.get, Leases.put, ["up"]),
+        ("flags", Dict.__contains__, Dict.put, [[]]),
+        ("names", Set.__contains__, Set.add, []),
+        ("locks", Locks.is_free, Locks.acquire, ["eva", 60.0]),
+    ],
+)
+async def test_a_watch_of_a_key_wakes_only_for_it(open_shop, runs, name, query, write, rest):
+    """Neither another key nor a command of the application concerns it."""
+    async with open_shop() as (shop, watchers):
+        part = shop.part(lambda it: getattr(it, name))
+        await part.do(write, "a", *rest)
+        seen = [watchers.follow(part.watch(query, key)) for key in "abcd"]
+        await until(watchers.are_idle)
+        runs.clear()
+        await shop.do(Shop.order)
+        await part.do(write, "other", *rest)
+        await part.do(write, "d", *rest)
+        await until(lambda: len(seen[-1]) == 2)
+        assert {(*each.args, *each.kwargs.values()) for each in runs} == {("d",)}
+
+
+async def test_a_watch_of_a_key_sees_a_change_in_place(open_shop, runs):
+    """The application's command bypasses the battery, whose own commands cost the watch nothing."""
+    async with open_shop() as (shop, watchers):
+        flags = shop.part(lambda it: it.flags)
+        beta, other = (watchers.follow(flags.watch(Dict.get, key)) for key in ("beta", "other"))
+        await until(watchers.are_idle)
+        runs.clear()
+        await flags.do(Dict.put, "other", [])
+        await until(lambda: other == [None, []])
+        assert len(runs) == 1
+        await shop.do(Shop.enable, "beta", "bo")
+        await until(lambda: beta == [["eva"], ["eva", "bo"]])
+
+
+async def test_a_watch_goes_on_after_an_error_of_its_query(open_shop):
+    """The shared run fails, and the watcher gets that exception."""
+    async with open_shop() as (shop, _):
+        watch = shop.watch(Shop.share)
+        assert await anext(watch) == 1
+        await shop.do(Shop.order)
+        with pytest.raises(ZeroDivisionError):
+            await anext(watch)
+        await shop.do(Shop.order)
+        assert await anext(watch) == -1
+
+
+async def test_all_watches_get_a_bounded_share_of_the_time(autojump_clock):
+    """A run takes 10 ms of virtual time. Closures of one function do not share their results."""
+    costs = []
+
+    def costly(number):
+        def query(shop):
+            costs.append(0.01)
+            autojump_clock.jump(0.01)
+            return number, shop.orders == 100
+
+        return query
+
+    async with open_cluster(Shop, names=["a"]) as cluster, trio.open_nursery() as nursery:
+        shop = cluster.replicas["a"]
+        watchers = Watchers(shop, nursery)
+        seen = [watchers.follow(shop.watch(costly(number))) for number in range(5)]
+        watchers.follow(shop.watch(lambda it: [costly(5)(it)]))
+        await until(watchers.are_idle)
+        costs.clear()
+        began = trio.current_time()
+        for _ in range(100):
+            await shop.do(Shop.order)
+            await trio.sleep(0.01)
+        assert sum(costs) < 1.2 * watches.TIME_SHARE * (trio.current_time() - began)
+        await until(lambda: [each[-1] for each in seen] == [(n, True) for n in range(5)])
+        nursery.cancel_scope.cancel()
+        with trio.CancelScope(shield=True):
+            await until(lambda: not watchers.groups)
