@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
+from math import inf
 from time import perf_counter
 from typing import Any, Final
 
@@ -37,7 +38,7 @@ INLINE_SECONDS_MAX: Final = 0.05
 """A query that has taken longer runs in a thread the next time."""
 
 OFFLOADED_MAX: Final = 2
-"""How many large or slow queries a server works on at once. Further ones wait."""
+"""How many large results a server exports at once. Further ones wait."""
 
 TIMED_FUNCTIONS_MAX: Final = 4096
 """The number of functions whose last duration is remembered."""
@@ -83,6 +84,7 @@ class QueryRunner:
         self.server, self.machine, self._loop = server, machine, loop_of(server)
         self._seconds: dict[Hashable, float] = {}
         """The duration of the last run of each function."""
+        self._slow_turn = trio.Lock()
         self._offloaded = trio.CapacityLimiter(OFFLOADED_MAX)
         self._is_simulated = is_simulated()
 
@@ -114,11 +116,11 @@ class QueryRunner:
         else:
             may_be_slow = seconds > INLINE_SECONDS_MAX
         if may_be_slow:
-            raise Postponed(partial(self._answer_outside_loop, query))
+            raise Postponed(partial(self._answer_slowly, query))
         result = self._run_timed(query, code)
         if is_large(result):
             index = self.server.applied_index
-            raise Postponed(partial(self._answer_outside_loop, query, result, index))
+            raise Postponed(partial(self._export_large, query, result, index))
         return query.export(result)
 
     async def copy(self, answer: Any) -> Any:
@@ -134,9 +136,20 @@ class QueryRunner:
         finally:
             self._seconds[code] = perf_counter() - began
 
-    async def _answer_outside_loop(
-        self, query: Query, result: Any = None, index: Index | None = None
-    ) -> Any:
+    async def _answer_slowly(self, query: Query) -> Any:
+        """Run a query in a thread, unless a call before this one shows that it is quick."""
+        async with self._slow_turn:
+            is_quick = self._seconds.get(query.code, inf) <= INLINE_SECONDS_MAX
+            if not is_quick:
+                async with self._loop.paused():
+                    refuse_if_outvoted(self.server)
+                    index = self.server.applied_index
+                    result = await _in_thread(self._run_timed, query, query.code)
+                    if not is_large(result):
+                        return query.export(result)
+        return await (self.answer(query) if is_quick else self._export_large(query, result, index))
+
+    async def _export_large(self, query: Query, result: Any, index: Index) -> Any:
         """Export the result from the state at `index`. If the state is another, run the query."""
         offloader = self._loop.offloader
         async with self._offloaded:
@@ -144,8 +157,6 @@ class QueryRunner:
                 refuse_if_outvoted(self.server)
                 if index != self.server.applied_index:
                     result = await _in_thread(self._run_timed, query, query.code)
-                if not is_large(result):
-                    return query.export(result)
                 if query.encode is None:
                     return await _in_thread(query.export, result)
                 data = await offloader.run(partial(query.encode, result))
@@ -154,7 +165,7 @@ class QueryRunner:
                     return await offloader.collect(data)
             except ValueError as error:  # a child process reports only the text of its error
                 raise TypeError(str(error)) from None
-        return await self._answer_outside_loop(query)  # the offloader now uses a thread
+        return await self._export_large(query, result, index)  # the offloader now uses a thread
 
 
 def _in_thread(function: Callable[..., Any], *args: Any) -> Awaitable[Any]:

@@ -35,7 +35,7 @@ from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum.objects.mismatches import TolerantForm
-from quorum.objects.object_graph import DEPTH_MAX, SCALARS, difference, is_deeper
+from quorum.objects.object_graph import DEPTH_MAX, SCALARS, differ, difference, is_deeper
 from quorum.objects.records import filled
 from quorum.objects.running import NOW, RUNNING, Moment, is_served
 from quorum.objects.schema import Schema
@@ -57,6 +57,9 @@ ARGUMENT_DEPTH_MAX: Final = 100
 
 _SHARED: Final = ""
 """The key, among a call's arguments, of the list of objects that occur more than once in them."""
+
+_COLUMNS_BYTES_MIN: Final = 1024
+"""A larger result is compared with its copy by columns, which is faster for many values."""
 
 _WITH_MISMATCHES: Final = b"\x1c"
 """Begins an answer of a `TolerantForm`. It is invalid CBOR, so that 0.4 cannot misread it."""
@@ -346,7 +349,10 @@ class CommandMethod:
     def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
         try:
             data = dumps_with_tuples(form.plain(result))
-            found = difference(result, form.typed(loads_with_tuples(data)), DEPTH_MAX)
+            arrives = form.typed(loads_with_tuples(data))
+            if len(data) > _COLUMNS_BYTES_MIN and not differ([result], [arrives], DEPTH_MAX):
+                return data
+            found = difference(result, arrives, DEPTH_MAX)
         except Exception as error:  # noqa: BLE001 - reported as a TypeError
             if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
                 raise_if_local(error)

@@ -36,6 +36,12 @@ _STRINGS: Final = (str, bytes, bytearray)
 _SEQUENCES: Final = (list, tuple, deque)
 _DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
 
+_EXACT_FORMS: Final[dict[type, Any]] = {
+    Decimal: str,
+    datetime: lambda moment: (moment, moment.fold, moment.tzinfo),
+}
+"""Two values of such a class have no `difference` if this function gives equal results."""
+
 _LOST: Final = object()
 """Stands for an attribute that a copy lacks."""
 
@@ -132,6 +138,9 @@ def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
     kinds = list(map(type, values))
     if kinds == list(map(type, copies)):
         if SCALARS.issuperset(kinds) and values == copies:
+            return False
+        exact = _EXACT_FORMS.get(kinds[0]) if len(set(kinds)) == 1 else None
+        if exact and list(map(exact, values)) == list(map(exact, copies)):
             return False
         if depth_max > 1 and len(set(kinds)) == 1 and are_only_parts(kinds[0], values):
             columns = zip(columns_of(kinds[0], values), columns_of(kinds[0], copies), strict=True)
