@@ -17,9 +17,9 @@ groups:
         annotations:
           summary: "{{ $labels.server }} saw the leader change again and again"
       - alert: SnapshotsNotSaved
-        expr: increase(quorum_snapshots_not_saved_total[15m]) > 0
+        expr: increase(quorum_snapshots_not_saved_total[15m]) > 0 or quorum_state_not_saved > 0
         annotations:
-          summary: "{{ $labels.server }} cannot save a snapshot: free some space, or its log grows"
+          summary: "{{ $labels.server }} cannot save a snapshot, so its log grows; `quorum status` says why"
       - alert: StateDiffers
         expr: quorum_state_differs > 0 or delta(quorum_difference_last_index[15m]) > 0
         annotations:

@@ -43,8 +43,12 @@ from quorumkit.versions import Versions, negotiate
 VERSIONS: Final = Versions(2, 2)
 
 POLL_SECONDS: Final = 5.0
-"""A server answers a watch after this time even if nothing has changed. The next request passes a
-read barrier again, so a client notices a server that is cut off from the majority."""
+"""While watches wait, their server passes a read barrier this often. If that fails, so do they, and
+their clients go elsewhere. A client of 0.4 gets an answer after this time in any case."""
+
+LONG_POLL_SECONDS: Final = 60.0
+LONG: Final = b"long"
+"""If this follows the ID of a watch, the server may hold it that long. One of 0.4 ignores it."""
 
 READ_ID_BYTES: Final = 16
 """The size of the random ID by which a server recognizes the repetition of a read."""

@@ -6,8 +6,9 @@ Each request is one attempt. The client retries, and its session makes that safe
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property, partial
+from math import inf
 from time import perf_counter
 from typing import Any, Final
 from zlib import crc32
@@ -28,6 +29,7 @@ from quorum.errors import (
     MachineTooOld,
     Overloaded,
     ProtocolError,
+    QuorumError,
     Unavailable,
 )
 from quorum.health import check
@@ -77,6 +79,9 @@ HOLD_SECONDS: Final = 0.01
 BEHIND_CHECK_SECONDS: Final = 1.0
 """Seconds between the checks, during a watch, whether this server still gets new entries."""
 
+BARRIER_SECONDS_MAX: Final = 15.0
+"""Waiting watches go elsewhere if a read barrier takes longer, as a read does by default."""
+
 SLOW_ANSWERS_MAX: Final = 8
 """How many answers of slow queries are kept (see `SLOW_SECONDS`)."""
 
@@ -104,6 +109,7 @@ class Service:
         self._object_watches = watches
         """None if the server has no replicated object."""
         self._watchers = WaitingRoom()
+        self._next_barrier = -inf
         self._clients = self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
@@ -129,10 +135,7 @@ class Service:
                 if names is not None:
                     await self._check_member(connection, names)
                 nursery.start_soon(self._receive, connection, nursery, trio.lowlevel.ParkingLot())
-                while True:
-                    await trio.sleep(BEHIND_CHECK_SECONDS)
-                    if self._watchers and (why := self._why_behind()):
-                        self._watchers.send_away(Unavailable(why))
+                await self._keep_watches_current(nursery)
         finally:
             self._clients -= 1
             self._end_backup(connection)
@@ -222,9 +225,8 @@ class Service:
             case ["cancel", int(watch)]:
                 return await self._cancel(connection, watch)
             case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
-                seconds = protocol.POLL_SECONDS if wait else 0.0
                 with self._stoppable(connection, number):
-                    return await self._watch(query, seen, seconds, read_id)
+                    return await self._watch(query, seen, read_id, wait=wait)
             case ["status"]:
                 await server.read_barrier()
                 return server.leader, server.term, self._members()
@@ -376,11 +378,13 @@ class Service:
             self._keep_answer(read_id, answer)
         return answer
 
-    async def _watch(self, call: bytes, seen: bytes, seconds: float, read_id: bytes) -> Any:
-        """Return the query's answer once its digest is not `seen`; None after `seconds`."""
+    async def _watch(self, call: bytes, seen: bytes, read_id: bytes, *, wait: bool) -> Any:
+        """Return the query's answer once its digest is not `seen`; None if the poll ends first."""
         query = self._query(call)
         await self._server.read_barrier()
-        if seconds:
+        if wait:
+            is_long = read_id[protocol.READ_ID_BYTES :] == protocol.LONG
+            seconds = protocol.LONG_POLL_SECONDS if is_long else protocol.POLL_SECONDS
             with trio.move_on_after(seconds) as poll, self._watchers.waiting():
                 if update := await self._watches.wait(call, query, seen):
                     self._check_memory()  # one entry can wake many watchers at once
@@ -389,6 +393,25 @@ class Service:
                 return None
         answer = await self._look(query, read_id)
         return None if protocol.digest(answer) == seen else answer
+
+    async def _keep_watches_current(self, nursery: trio.Nursery) -> None:
+        """Send the waiting watches to other servers whenever this one may miss changes."""
+        while True:
+            await trio.sleep(BEHIND_CHECK_SECONDS)
+            if not self._watchers:
+                continue
+            if why := self._why_behind():
+                self._watchers.send_away(Unavailable(why))
+            elif trio.current_time() >= self._next_barrier:
+                self._next_barrier = trio.current_time() + protocol.POLL_SECONDS
+                nursery.start_soon(self._confirm_watches)
+
+    async def _confirm_watches(self) -> None:
+        why = "this server has not caught up with the leader in time"
+        with trio.move_on_after(BARRIER_SECONDS_MAX), suppress(QuorumError):
+            await self._server.read_barrier()
+            return
+        self._watchers.send_away(Unavailable(why))
 
     def _why_behind(self) -> str:
         """Return why this server cannot show new entries; an empty text if it can."""

@@ -177,3 +177,29 @@ async def test_all_watches_get_a_bounded_share_of_the_time(autojump_clock):
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
             await until(lambda: not watchers.groups)
+
+
+async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
+    """The client does not ask again and again, and still learns that its server is cut off."""
+    monkeypatch.setattr("quorum.remote.protocol.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("quorum.remote.service.BEHIND_CHECK_SECONDS", 0.01)
+    address, options = parts()
+
+    async def fail():
+        raise quorum.Unavailable("no leader answers")
+
+    async with (
+        quorum.open_replica("a", Shop(), **options) as replica,
+        quorum.connect(address) as client,
+        trio.open_nursery() as nursery,
+    ):
+        watchers, watch = Watchers(replica, nursery), client.watch(Shop.all_flags)
+        watchers.follow(watch)
+        await until(watchers.are_idle)
+        (request,) = client._shared.driver._core._requests
+        number = request.number
+        await trio.sleep(0.1)
+        assert request.number == number
+        monkeypatch.setattr(replica.server, "read_barrier", fail)
+        await until(lambda: not watch.connected)
+        nursery.cancel_scope.cancel()

@@ -287,7 +287,7 @@ class ClientCore:
         request.connection, request.sent_at = connection, now
         connection.requests[request.number] = request
         if request.is_long_poll:
-            request.deadline = now + protocol.POLL_SECONDS + self._timeout
+            request.deadline = now + protocol.LONG_POLL_SECONDS + self._timeout
 
     # Replies.
 

@@ -12,6 +12,7 @@ from quorum.errors import ClusterRecovered, CommandFailed
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
 from quorum.objects.failures import as_own_type
 from quorum.remote.core.cluster import View
+from quorum.remote.protocol import LONG
 
 if TYPE_CHECKING:
     from quorum.objects.commands import CommandMethod
@@ -147,7 +148,7 @@ class ClientRequest:
             return "propose", self.session.header(self.sequence), calls
         (call,) = filter(None, self.calls)
         if self.operation == WATCH:
-            return "watch", *call.data, self.is_long_poll, self.read_id
+            return "watch", *call.data, self.is_long_poll, self.read_id + LONG
         if self.operation == "change":
             return "change", *call.data, self.in_doubt
         return "propose" if self.operation == OPEN_SESSION else self.operation, *call.data
