@@ -376,7 +376,7 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
 @pytest.mark.long
 async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, monkeypatch):
     """The watch outlasts several polls. Neither client uses a `with` block."""
-    monkeypatch.setattr(protocol, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(protocol, "LONG_POLL_SECONDS", 0.05)
     await servers.start("a")
 
     def in_thread():
