@@ -3,7 +3,7 @@
 Each life that passes prints those of its kind. A repair adds its situation, and deletes it here.
 """
 
-LEFT_OUT = {
+LEFT_OUT: dict[str, list[str]] = {
     "class": [],
     "sqlite": [],
     "registry": [],
