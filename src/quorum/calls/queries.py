@@ -56,7 +56,7 @@ class Query:
     """Encodes the result for a client. Without it, the caller gets a copy."""
 
     @property
-    def code(self) -> Hashable:
+    def code(self) -> object:
         """Identifies the function. It is the same for all lambdas that one expression makes."""
         return getattr(self.function, "__code__", type(self.function))
 

@@ -108,7 +108,7 @@ class Converter(Cbor2Converter):
         configure_converter(self)
         untyped = untyped_hooks(cache(self._hooks), self.unstructure)
         self._register(_is_untyped, lambda _: untyped)
-        self.register_unstructure_hook_factory(lambda kind: get_origin(kind) is list, _plain_list)
+        self.register_unstructure_hook_factory(_is_list, _plain_list)
         self._register(_is_untyped_list, lambda _: _list_hooks(untyped))
         self.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
         self._register(_is_dict, self._dict_hooks)
@@ -453,6 +453,10 @@ def _is_untyped_tuple(kind: Any) -> bool:
 
 def _list_hooks(item: Hooks) -> Hooks:
     return Hooks(lambda value: list(map(item.plain, value)), lambda it: list(map(item.typed, it)))
+
+
+def _is_list(kind: Any) -> bool:
+    return get_origin(kind) is list
 
 
 def _is_dict(kind: Any) -> bool:

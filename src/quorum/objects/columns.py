@@ -26,6 +26,8 @@ import inspect
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
+from decimal import Decimal
 from functools import cache
 from itertools import chain, count, islice, repeat
 from operator import attrgetter, itemgetter
@@ -36,6 +38,8 @@ import cbor2
 
 from quorum.objects.cattrs_types import CONVERTER, Converter
 from quorum.objects.conversion import Form
+from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.everyday_values import label_of
 from quorum.objects.interruptible import Interruptible, dumps
 from quorum.objects.object_graph import (
     BLOCK,
@@ -140,6 +144,25 @@ class Columns:
                     defaults |= {name: default()} if default else {}
         make = self.maker(annotation)
         return _Records(rows.form, rows.depth_max, kind, parts, defaults, make, is_simple)
+
+
+def arrive_unchanged(kind: Any, values: list[Any], levels: int = LEVELS_MAX) -> bool:
+    """Return True if the classes of these values prove that, so that none has to be decoded."""
+    origin, parts = get_origin(kind) or kind, get_args(kind)
+    if not (levels and _are_all(origin, values)) or origin in CUSTOM_TYPES:
+        return not values
+    if kind is datetime:
+        return all((one.tzinfo is UTC or one.tzinfo is None) and not one.fold for one in values)
+    columns = columns_of(origin, values)
+    if _is_record(kind) and only_stores_fields(kind) and are_only_parts(kind, values):
+        parts = tuple(map(field_hints(kind).get, field_names(kind) or ()))
+    elif parts and origin in (list, dict):
+        if origin is dict and (parts[0] not in (str, int) or any(map(label_of, values))):
+            return False
+        del columns[0]  # the lengths
+    else:
+        return kind in (*_SCALARS, Decimal)
+    return all(map(arrive_unchanged, parts, map(list, columns), repeat(levels - 1)))
 
 
 def column_of(plain: Any) -> Column:

@@ -33,6 +33,7 @@ from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.code_identity import note_import
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
+from quorum.objects.columns import arrive_unchanged
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, differ, difference, is_deeper
@@ -58,8 +59,8 @@ ARGUMENT_DEPTH_MAX: Final = 100
 _SHARED: Final = ""
 """The key, among a call's arguments, of the list of objects that occur more than once in them."""
 
-_COLUMNS_BYTES_MIN: Final = 1024
-"""A larger result is compared with its copy by columns, which is faster for many values."""
+_COLUMNS_BYTES_MIN: Final = 8192
+"""A larger result is checked by columns, which is faster for many values."""
 
 _WITH_MISMATCHES: Final = b"\x1c"
 """Begins an answer of a `TolerantForm`. It is invalid CBOR, so that 0.4 cannot misread it."""
@@ -349,8 +350,11 @@ class CommandMethod:
     def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
         try:
             data = dumps_with_tuples(form.plain(result))
+            is_large = len(data) > _COLUMNS_BYTES_MIN
+            if is_large and arrive_unchanged(self._hints.get("return"), [result]):
+                return data
             arrives = form.typed(loads_with_tuples(data))
-            if len(data) > _COLUMNS_BYTES_MIN and not differ([result], [arrives], DEPTH_MAX):
+            if is_large and not differ([result], [arrives], DEPTH_MAX):
                 return data
             found = difference(result, arrives, DEPTH_MAX)
         except Exception as error:  # noqa: BLE001 - reported as a TypeError

@@ -34,7 +34,14 @@ from quorum.objects.stored_records import record_maker
 from quorum.objects.unions import members_of, union_hooks
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
-_BUILT_IN: Final = (*SCALARS, *_COLLECTIONS, dict, date, datetime, *STANDARD_TYPES)
+_BUILT_IN: Final = (
+    *SCALARS,
+    *_COLLECTIONS,
+    dict,
+    date,
+    datetime,
+    *STANDARD_TYPES,
+)
 
 
 class TolerantForm:
@@ -64,7 +71,8 @@ class TolerantForm:
                 known += getattr(sys.modules.get(origin.__module__), "__dict__", {}).values()
             kinds += [each for each in inner if each not in kinds]
         own = [each for each in known + kinds if _is_record(each) or isinstance(each, EnumType)]
-        return {each.__name__: each for each in (*own, *CUSTOM_TYPES, *_BUILT_IN)}
+        named: list[Any] = [*own, *CUSTOM_TYPES, *_BUILT_IN]
+        return {each.__name__: each for each in named}
 
     def _new_hooks(self, kind: Any) -> Hooks:
         members, form = members_of(kind), Form(kind)

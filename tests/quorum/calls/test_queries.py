@@ -128,9 +128,12 @@ def test_a_slow_query_of_a_client_never_runs_in_the_loop(monkeypatch):
     """The server keeps answering, so the client has no reason to ask another one."""
     in_loop = []
     monkeypatch.setattr("quorum.calls.queries.INLINE_SECONDS_MAX", -1)
-    monkeypatch.setitem(
-        globals(), "tax_rate_of", lambda _: in_loop.append(trio.lowlevel.in_trio_run()) or 7
-    )
+
+    def note_place(_country):
+        in_loop.append(trio.lowlevel.in_trio_run())
+        return 7
+
+    monkeypatch.setitem(globals(), "tax_rate_of", note_place)
     address, options = parts()
     with blocking.open_replica("a", Shop(), **options), blocking.connect(address) as shop:
         assert [shop.read(Shop.tax, "FR") for _ in range(2)] == [7, 7]

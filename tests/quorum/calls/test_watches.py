@@ -43,7 +43,12 @@ class Shop:
 def runs(monkeypatch):
     """The queries whose results were encoded or copied."""
     found, export = [], Query.export
-    monkeypatch.setattr(Query, "export", lambda it, result: found.append(it) or export(it, result))
+
+    def note(query, result):
+        found.append(query)
+        return export(query, result)
+
+    monkeypatch.setattr(Query, "export", note)
     return found
 
 

@@ -7,6 +7,7 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from time import monotonic, sleep
+from types import GenericAlias
 from typing import Any, Literal
 from uuid import UUID
 
@@ -82,9 +83,10 @@ ANNOTATIONS = [
 
 
 @pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
-def test_each_supported_value_is_kept_under_each_annotation(annotation):
+def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypatch):
     """It survives a snapshot with the same digest, and reaches a client."""
-    fields = [("values", list[annotation], field(default_factory=list))]
+    monkeypatch.setattr("quorum.objects.commands._COLUMNS_BYTES_MIN", 0)
+    fields = [("values", GenericAlias(list, annotation), field(default_factory=list))]
     kind = make_dataclass("Holder", fields, bases=(Shop,))
 
     def whole(_self): ...
