@@ -1,15 +1,16 @@
 """One seed for the whole run, printed first: the same seed gives the same run.
 
-The seed is computed from the code, so every test run of one commit uses the same random cases. Set
-QUORUMKIT_SEED to try others.
+The seed comes from the last commit, so each commit tries new random cases, and an edit while you
+debug keeps them. Set QUORUMKIT_SEED to try others.
 """
 
 from __future__ import annotations
 
 import gc
-import hashlib
 import os
+import shlex
 import socket
+import subprocess
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
@@ -38,6 +39,7 @@ settings.register_profile(
     settings.get_profile("default"),
     deadline=None,
     max_examples=50,  # each commit has another seed, and so tries other examples
+    print_blob=True,  # a seed is not always enough; see docs/contributing/verification.md
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("untimed")
@@ -47,20 +49,20 @@ settings.register_profile(
 )
 
 
-def seed_of_code() -> int:
-    """Return a number that depends on the code and the tests only."""
-    digest = hashlib.sha256()
-    for folder in ("src", "apps", "tests"):
-        for path in sorted((ROOT / folder).rglob("*.py")):
-            digest.update(path.read_bytes())
-    return int.from_bytes(digest.digest()[:3], "big")
+def seed_of_commit(root: Path = ROOT) -> int:
+    """Return a number that depends only on the last commit. Without Git, return 0."""
+    try:
+        line = ["git", "rev-parse", "HEAD"]
+        return int(subprocess.run(line, cwd=root, capture_output=True, check=True).stdout[:6], 16)
+    except (OSError, subprocess.CalledProcessError):
+        return 0
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Seed hypothesis, and the simulators' fresh seeds, with one number."""
     given = config.getoption("hypothesis_seed", None)
-    seed = int(given or os.environ.get(SEED_VARIABLE) or seed_of_code())
+    seed = int(given or os.environ.get(SEED_VARIABLE) or seed_of_commit())
     config.option.hypothesis_seed = str(seed)
     os.environ[SEED_VARIABLE] = str(seed)
 
@@ -157,6 +159,17 @@ pytest_make_collect_report = pytest_runtest_makereport
 def pytest_report_header() -> str:
     """Say how to repeat this run."""
     return f"seed: {os.environ[SEED_VARIABLE]} (to repeat: {SEED_VARIABLE}=<seed> pytest ...)"
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print for each failed test the command that repeats it with the same random cases."""
+    stats, config = terminalreporter.stats, terminalreporter.config
+    failed = {report.nodeid for kind in ("failed", "error") for report in stats.get(kind, ())}
+    if failed:
+        terminalreporter.section("to repeat")
+    for test in sorted(failed):
+        line = shlex.join(["python", "-m", "pytest", "-m", config.getoption("markexpr"), test])
+        terminalreporter.line(f"{SEED_VARIABLE}={os.environ[SEED_VARIABLE]} {line}")
 
 
 @pytest.fixture

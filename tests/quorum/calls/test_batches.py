@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -24,6 +25,7 @@ from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
 from quorum.objects.batch_format import GAP, PREFIX, join_calls
 from quorum.objects.replicated_object import with_sessions
 from quorum.remote import protocol, service
+from quorum.remote.answers import Answers
 from quorum.testing import simulate
 from quorum.testing.cluster import open_cluster
 from tests.quorum.calls.test_slow_calls import MAY_END, RUNS, Sales, parts, sales
@@ -363,7 +365,7 @@ async def test_a_write_at_a_follower_does_not_wait_for_the_commit_delay(autojump
         assert trio.current_time() == began
 
 
-async def test_a_slow_query_does_not_hold_the_others_of_its_batch(tmp_path):
+async def test_an_answer_does_not_wait_for_a_later_query_of_its_batch(tmp_path, monkeypatch):
     """The queries run in any order. The second to run ends only when the first has its answer."""
 
     async def ask(client):
@@ -377,9 +379,12 @@ async def test_a_slow_query_does_not_hold_the_others_of_its_batch(tmp_path):
     timer = threading.Timer(20, MAY_END.set)
     timer.start()
     async with sales(tmp_path) as (_, client):
+        batches = Mock(wraps=Answers)
+        monkeypatch.setattr("quorum.remote.service.Answers", batches)
         outcomes = await together((ask, client), (ask, client))
     timer.cancel()
     timer.join()
+    assert (batches.call_count, len(RUNS)) == (1, 2)
     assert sorted(outcomes) == [False, True]
 
 
