@@ -31,7 +31,7 @@ class KeptRowFacade(Facade[C, KeptRow[T]]):
         return self.inner.lost
 
     def check(self) -> None:
-        """Raise `RowLost` while the row is `lost`. Call it before each step that needs the row."""
+        """Raise `RowLost` while the row is `lost`. An exclusive block in a thread needs this."""
         self.inner.check()
 
     def seconds_left(self) -> float:
@@ -62,17 +62,17 @@ class MemberFacade:
 
     @property
     def name(self) -> str:
-        """See `catalog.RunningNode.name`."""
+        """The name of the node."""
         return self._node.name
 
     @property
     def address(self) -> str:
-        """See `catalog.RunningNode.address`."""
+        """`host:port` at which other nodes and clients reach this one."""
         return self._node.address
 
     @property
     def address_wan(self) -> str | None:
-        """See `catalog.RunningNode.address_wan`."""
+        """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
         return self._node.address_wan
 
     @property

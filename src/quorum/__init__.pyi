@@ -2,6 +2,8 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from quorum import aio as aio
+from quorum import blocking as blocking
 from quorum.calls.session import Session as Session
 from quorum.calls.session import open_session as open_session
 from quorum.config import Config as Config

@@ -20,7 +20,7 @@ import quorum
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
-from quorum.remote.client import BlockingWatch, OpenClient
+from quorum.remote.client import BlockingWatch, OpenClient, S
 from quorum.remote.core.requests import RemoteCall
 from quorum.remote.drivers.on_threads import ThreadDriver
 from quorum.remote.service import accept_clients
@@ -50,7 +50,6 @@ __all__ = [
 ]
 
 P = ParamSpec("P")
-S = TypeVar("S")
 T = TypeVar("T")
 
 
@@ -83,11 +82,21 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
     """A running server; see `quorum.Server`. Made by `open_server`."""
 
     def propose(self, command: bytes) -> Any:
-        """See `quorum.Server.propose`."""
+        """Replicate a command, and return its result from the local state machine.
+
+        Raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
+        `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
+        `Config.command_bytes_max`.
+        """
         return succeeded(self.callers.wait(partial(_submit, self.inner, command)))
 
     def look(self, function: Callable[[], T]) -> T:
-        """See `quorum.Server.look`. Unless the machine has a thread, the function must not wait."""
+        """Call a function between two runs of commands, and return its result.
+
+        So the function sees a consistent state. If the machine is `in_thread`, the function runs
+        outside the event loop, and may be slow; otherwise it must not wait. After `read_barrier`
+        the read is linearizable.
+        """
         if self._has_thread:
             return self.callers.run(lambda: self.inner.look(function), writes=False)
         return self.callers.wait(immediate(function))
@@ -118,11 +127,28 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
 
     @property
     def server(self) -> Server:
-        """See `quorum.Replica.server`."""
+        """The server in this process: its leader, members and statistics."""
         return Server(self.callers, self.inner.server)
 
     def do(self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """See `quorum.Replica.do`."""
+        """Apply a command exactly once on every server, and return its local result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
+
+        Raises:
+            TypeError: the object has no such command, or an argument cannot be encoded; nothing was
+                written.
+            ValueError: the cluster does not use the version yet that added the command, an
+                argument or a value in it, or it is above `Config.command_bytes_max`; nothing was
+                written.
+            CommandFailed: the method raised, on every server alike. The error is also an
+                instance of that exception's class.
+            AppliedWithoutResult: it was applied, but its result is too large or would change.
+            Unavailable: it timed out, and nothing was written.
+            Indeterminate: it timed out, and may have been applied, or may yet be.
+            Stopped: the server here has stopped; the text gives the outcome.
+
+        """
         return self.callers.submit(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
@@ -130,13 +156,24 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         act: Callable[[quorum.Replica[S]], Awaitable[T]],
         undo: Callable[[quorum.Replica[S], T], Awaitable[object]],
     ) -> T:
-        """See `quorum.Replica.do_or_undo`. Both functions run in the trio thread."""
+        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+
+        Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
+        get a replica whose `do` has no timeout, and continue in the background after the caller was
+        cancelled or got `Indeterminate`. They fail only if this server stops, or is cut off until
+        its session expires. They always run in trio.
+        """
         return _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
 
     def read(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """See `quorum.Replica.read`."""
+        """Call `question` on the object after all earlier commands, and return its result.
+
+        The read is linearizable. `question` is a method that changes nothing, or any function of
+        the object. Its result is copied, so changes to it do not reach the object. Raises
+        `Unavailable` if there is no result in time, and `Stopped`.
+        """
         if not self.inner._in_thread:  # noqa: SLF001 - its facade
             return self.callers.submit(self.inner._read(question, args, kwargs))  # noqa: SLF001 - its facade
         return self.callers.run(lambda: self.inner.read(question, *args, **kwargs), writes=False)
@@ -144,7 +181,11 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
     def peek(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """See `quorum.Replica.look`. Here `peek` and `look` are the same."""
+        """Call `question` on the local object, which may be stale, and return its result.
+
+        Here `peek` and `look` are the same. Both wait if a restarted server must first get the
+        leader's state, and raise `StateDiffers` while the state is known to be wrong.
+        """
         if self.inner._look_waits:  # noqa: SLF001 - its facade
             return self.callers.run(
                 lambda: self.inner.look(question, *args, **kwargs), writes=False
@@ -156,19 +197,30 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
     def watch(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> ThreadWatch[T]:
-        """See `quorum.Replica.watch`."""
+        """Iterate over the results of `question` on the local object: now and after each change.
+
+            for total in replica.watch(lambda counter: counter.total): ...
+
+        Of several changes in quick succession only the last may be seen; that one is never missed.
+
+        The watch waits through any outage. While this server has no contact with a majority, its
+        `connected` is false: the last result may be out of date.
+        """
         return ThreadWatch(self.callers, self.inner.watch(question, *args, **kwargs))
 
     def is_ready(self) -> bool:
-        """See `quorum.Server.is_ready`."""
+        """Return whether this server does its part; answer a readiness probe with this."""
         return self.server.is_ready()
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
-        """See `quorum.Replica.part`."""
+        """Return the replicated object in one of the fields, which is used like the whole one.
+
+        For example, `replica.part(lambda app: app.lock)` returns a lock.
+        """
         return Replica(self.callers, self.inner.part(choose))
 
 
-class Client(ClientFacade[ThreadCallers]):
+class Client(ClientFacade[ThreadCallers, S]):
     """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
 
     In a forked process, such as a web server's worker, it connects again by itself.
@@ -179,37 +231,68 @@ class Client(ClientFacade[ThreadCallers]):
         if not self._close_inherited():
             self.callers.opening.close()
 
-    def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """See `quorum.Client.do`."""
+    def do(self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Apply a command exactly once on every server, and return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
+
+        Raises:
+            TypeError, ValueError: the cluster cannot take this command or these arguments.
+            CommandFailed: the method raised an exception, whose class the error has, too.
+            AppliedWithoutResult: it was applied, but its result cannot be sent.
+            Unavailable: it timed out, and nothing was written.
+            Indeterminate: it timed out, and may have been applied, or may yet be.
+
+        """
         client, driver = self._local(_new_driver)
         return self._run(driver, client._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
         self,
-        act: Callable[[quorum.Client], Awaitable[T]],
-        undo: Callable[[quorum.Client, T], Awaitable[object]],
+        act: Callable[[quorum.Client[S]], Awaitable[T]],
+        undo: Callable[[quorum.Client[S], T], Awaitable[object]],
     ) -> T:
-        """See `quorum.Client.do_or_undo`. Both functions run in the trio thread."""
+        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+
+        Use this for a command that takes something. Both functions run in trio, get a client whose
+        `do` has no timeout, and continue in the background after the caller has given up.
+        """
         return _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
 
-    def read(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """See `quorum.Client.read`."""
+    def read(self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a method that changes nothing on a server, and return its result (linearizable).
+
+        Raises:
+            TypeError: `query` is not a public method of the class. A lambda cannot be sent.
+            CommandFailed: the method raised an exception, whose class the error has, too.
+
+        """
         client, driver = self._local(_new_driver)
         return self._run(driver, client._read(query, args, kwargs))  # noqa: SLF001 - its facade
 
-    def look(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """See `quorum.Client.look`."""
+    def look(self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like `read`, but stale: one server answers from its own copy, also without a majority.
+
+        The result may lack acknowledged writes, and be older than an earlier one from another
+        server. A server of release 0.4 treats it as a `read`.
+        """
         client, driver = self._local(_new_driver)
         return self._run(driver, client._read(query, args, kwargs, stale=True))  # noqa: SLF001 - its facade
 
     def watch(
-        self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
+        self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> BlockingWatch[T]:
-        """See `quorum.Client.watch`."""
+        """Iterate over the results of `read`: the current one, and each later one that differs.
+
+        Of several quick changes only the last may be seen. The watch waits through any outage,
+        during which its `connected` is false. Results never go back in time, also if the server
+        changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
+        only if the servers refuse this client, as they do for a wrong secret.
+        """
         return BlockingWatch(*self.inner._watch(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
-    def part(self, choose: Callable[[Any], object]) -> Client:
-        """See `quorum.Client.part`."""
+    def part(self, choose: Callable[[S], T]) -> Client[T]:
+        """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
         return Client(self.callers, self.inner.part(choose))
 
     def _poll(self, call: RemoteCall[T]) -> T:

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId, Term
 from quorum.errors import Stopped
-from quorum.remote.client import Client, OpenClient
+from quorum.remote.client import Client, OpenClient, S
 from quorum.remote.core.client import closed
 from quorum.remote.drivers.base import ClientDriver
 from quorum.trio.server import Server
@@ -31,32 +31,32 @@ class ServerFacade(Facade[C, Server]):
 
     @property
     def id(self) -> NodeId:
-        """See `quorum.Server.id`."""
+        """This server's name."""
         return self.inner.id
 
     @property
     def role(self) -> Role:
-        """See `quorum.Server.role`."""
+        """Follower, candidate or leader."""
         return self.inner.role
 
     @property
     def is_leader(self) -> bool:
-        """See `quorum.Server.is_leader`."""
+        """True if this server leads, as far as it knows; only `read_barrier` makes sure."""
         return self.inner.is_leader
 
     @property
     def leader(self) -> NodeId | None:
-        """See `quorum.Server.leader`."""
+        """The current leader, as far as this server knows."""
         return self.inner.leader
 
     @property
     def term(self) -> Term:
-        """See `quorum.Server.term`."""
+        """The newest term that this server has announced."""
         return self.inner.term
 
     @property
     def applied_index(self) -> Index:
-        """See `quorum.Server.applied_index`."""
+        """Index of the last entry that the state machine here has applied."""
         return self.inner.applied_index
 
     @property
@@ -64,7 +64,7 @@ class ServerFacade(Facade[C, Server]):
         return self.inner._loop.host.thread is not None  # noqa: SLF001 - its facade
 
 
-class ClientFacade(Facade[C, Client]):
+class ClientFacade(Facade[C, Client[S]]):
     """A client that connects again at its first use in a forked process, with a new session.
 
     `do`, `read` and `watch` use a direct driver, which runs in the caller's own loop or thread.
@@ -72,10 +72,10 @@ class ClientFacade(Facade[C, Client]):
     lock is renewed while the application computes or blocks its loop.
     """
 
-    def __init__(self, callers: C, inner: Client) -> None:
+    def __init__(self, callers: C, inner: Client[S]) -> None:
         self._opened = self._current = callers, inner
 
-    def _local(self, make: Callable[[OpenClient, C], D]) -> tuple[Client, D | None]:
+    def _local(self, make: Callable[[OpenClient, C], D]) -> tuple[Client[S], D | None]:
         """Return the client of this process, and the direct driver that all its parts share.
 
         The driver is None if the user gave `open_stream`, because that function needs trio.
@@ -95,11 +95,11 @@ class ClientFacade(Facade[C, Client]):
         return self._in_this_process()[0]
 
     @property
-    def inner(self) -> Client:  # type: ignore[override]  # nobody sets it
+    def inner(self) -> Client[S]:  # type: ignore[override]  # nobody sets it
         """The client of this process."""
         return self._in_this_process()[1]
 
-    def _in_this_process(self) -> tuple[C, Client]:
+    def _in_this_process(self) -> tuple[C, Client[S]]:
         if self._current[0].portal.is_inherited:
             callers, client = self._opened
             if callers.opening not in OPEN:

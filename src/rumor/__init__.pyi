@@ -2,6 +2,8 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from rumor import aio as aio
+from rumor import blocking as blocking
 from rumor.config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
 from rumor.config import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.config import Config as Config

@@ -94,7 +94,16 @@ class Agent(AgentProperties[AsyncioCallers]):
         return ClusterKeys(self.callers, self.inner.keys)
 
     async def join(self, seeds: Sequence[Seed]) -> int:
-        """See `rumor.Agent.join`."""
+        """Join the cluster through these seeds; return how many of them answered.
+
+        Returns soon after the first answer: others are contacted in the background. The agent keeps
+        the seeds, and tries them again when it loses contact with the members there. If they lead
+        only to the agent itself, it returns 0.
+
+        Raises :class:`~rumor.errors.JoinFailed` if none answered,
+        :class:`~rumor.errors.ConfigError` for something that is not a seed, and
+        :class:`~rumor.errors.AgentClosed` after :meth:`leave`.
+        """
         seeds = adapted(seeds, UserLoop().adapt)
         return await self.callers.run(lambda: self.inner.join(seeds))
 

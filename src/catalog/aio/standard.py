@@ -43,11 +43,18 @@ class Catalog(Registry[api.Catalog]):
     """The methods of `catalog.Catalog`; made by `connect`."""
 
     def at(self, datacenter: str) -> Catalog:
-        """See `catalog.Catalog.at`."""
+        """Return the catalog of another data centre, with the same methods.
+
+        Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
+        raise `NoPath` if no server there is known or can be reached.
+        """
         return Catalog(self.callers, self.inner.at(datacenter))
 
     def with_token(self, secret: str) -> Catalog:
-        """See `catalog.Catalog.with_token`."""
+        """Return the same catalog for the holder of an access token.
+
+        See docs/registries/access-control.md.
+        """
         return Catalog(self.callers, self.inner.with_token(secret))
 
     @overload
@@ -59,7 +66,18 @@ class Catalog(Registry[api.Catalog]):
     def subscribe(
         self, name: str | BaseTable[Any, Any], index: str = "", value: str = ""
     ) -> AbstractAsyncContextManager[Subscription[Any, Any]]:
-        """See `catalog.Catalog.subscribe`."""
+        """Follow a service: first all its instances, then each change.
+
+        async with catalog.subscribe("web") as web:
+            async for news in web:  # a View, then Changes
+                print(web.view.select(healthy=True))
+
+        After a lost connection the subscription continues with another server, without a gap. Until
+        then `web.view` still answers, and `web.age` says how old it is. No block is needed for the
+        changes alone: `async for news in catalog.subscribe("web")`.
+
+        With a table in place of the name, see `Registry.subscribe`.
+        """
         return open_subscription(self, name, index, value)
 
     register = awaited(api.Catalog.register)
@@ -102,11 +120,11 @@ class Agent(Member, Catalog):
 
     @property
     def server(self) -> quorum.aio.Server | None:
-        """See `catalog.Agent.server`."""
+        """The Raft server of this agent, once it runs."""
         return self.raft
 
     async def statistics(self) -> agent.AgentStatistics:
-        """See `catalog.Agent.statistics`."""
+        """Return numbers for monitoring. Any thread may call this."""
         return await self.callers.wait(immediate(self.inner.statistics))
 
 

@@ -46,11 +46,17 @@ class KeptRow(KeptRowFacade[ThreadCallers, T]):
     """A row that this program holds; see `catalog.KeptRow`."""
 
     def put(self, row: T) -> None:
-        """See `catalog.KeptRow.put`."""
+        """Replace the row, with the table's `on_keep` command. Raises the errors of `Registry.do`.
+
+        Raises:
+            RowLost: the row is `lost` at present, and was not changed.
+            ValueError: the new row has another key.
+
+        """
         self.callers.run(lambda: self.inner.put(row))
 
     def wait_lost(self) -> None:
-        """See `catalog.KeptRow.wait_lost`."""
+        """Wait until the row is lost for good. This suits a block that has nothing else to do."""
         self.callers.run(self.inner.wait_lost, writes=False)
 
 
@@ -74,7 +80,7 @@ class Subscription(ThreadWatch[V | C], SubscriptionFacade[V, C], Generic[V, C]):
     def lookup(
         self: Subscription[View, Change], *, healthy: bool = True, tag: str | None = None
     ) -> View:
-        """See `catalog.Subscription.lookup`; only the subscription to a service has it."""
+        """Return the instances of `view` that are healthy, or have a tag; the result is cached."""
         service = cast("services.Subscription", self._subscription)
         return self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
@@ -94,18 +100,44 @@ class Registry(Facade[ThreadCallers, R_co]):
     """
 
     def ask(self, request: Request[T]) -> T:
-        """See `catalog.Registry.ask`."""
+        """Send a request, and return the result. That of a query is a `Reply`, with its age."""
         writes = not isinstance(request, Query)
         return self.callers.run(lambda: self.inner.ask(request), writes=writes)
 
     def do(self, command: Command[T]) -> T:
-        """See `catalog.Registry.do`."""
+        """Apply a command exactly once, also if the leader changes, and return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
+
+        Raises:
+            Refused: the command refused to run, and nothing changed.
+            Unavailable: no leader was reached, and nothing was written.
+            Indeterminate: it was sent, and no leader told its outcome in three times `hold`.
+            AppliedWithoutResult: it was applied, but its result is too large or unreadable.
+
+        """
         return self.callers.run(lambda: self.inner.do(command))
 
     def keep(
         self, table: Table[T], row: T, *, exclusive: bool = False
     ) -> AbstractContextManager[KeptRow[T]]:
-        """See `catalog.Registry.keep`."""
+        """Write a row that expires, renew it while the block runs, and remove it at the end.
+
+        with registry.keep(WORKERS, Worker("w1", "h100")) as kept:
+            serve()
+
+        The block begins when the table's `on_keep` command has written the row; until then it
+        waits, and logs why. It outlasts any outage, and writes the row again if that is gone;
+        `kept.lost` says whether it may be. Blocks with the same key share the row, as the workers
+        of a web server do: each writes it at its start, and the last one removes it.
+
+        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
+
+        Raises:
+            Refused: the command has refused the row.
+            RowLost: an exclusive block was cancelled, because its row may be gone.
+
+        """
         return _keep(self, table, row, exclusive=exclusive)
 
     def read(
@@ -116,7 +148,15 @@ class Registry(Facade[ThreadCallers, R_co]):
         max_stale: float | None = None,
         datacenter: str | None = None,
     ) -> T:
-        """See `catalog.Registry.read`."""
+        """Return the result of a query. By default it sees all earlier writes.
+
+        Args:
+            query: what to read.
+            consistency: with `Consistency.STALE` any server answers at once, also without a leader.
+            max_stale: the age in seconds that such a result may have at most.
+            datacenter: the data centre that answers, if it is not this one.
+
+        """
         return self.callers.run(
             lambda: self.inner.read(
                 query, consistency=consistency, max_stale=max_stale, datacenter=datacenter
@@ -132,7 +172,12 @@ class Registry(Facade[ThreadCallers, R_co]):
         max_stale: float | None = None,
         datacenter: str | None = None,
     ) -> ThreadWatch[T]:
-        """See `catalog.Registry.watch`."""
+        """Return an iterator over the result of a query: the present one, then each new one.
+
+        Results between two steps of the iterator are skipped. While no server answers, it waits,
+        and its `connected` is false. The options are those of `read`; `consistency` concerns only
+        the first result.
+        """
         return ThreadWatch(
             self.callers,
             self.inner.watch(
@@ -141,17 +186,37 @@ class Registry(Facade[ThreadCallers, R_co]):
         )
 
     def at(self, datacenter: str) -> Registry[Any]:
-        """See `catalog.Registry.at`."""
+        """Return the registry of another data centre, with the same methods.
+
+        They raise `NoPath` if no server there is known or can be reached, and `ValueError` if they
+        concern the node itself. A subscription logs a warning instead, and waits for a server.
+        """
         return Registry(self.callers, self.inner.at(datacenter))
 
     def with_token(self, secret: str) -> Registry[Any]:
-        """See `catalog.Registry.with_token`."""
+        """Return the same registry for the holder of a token.
+
+        See docs/registries/access-control.md.
+        """
         return Registry(self.callers, self.inner.with_token(secret))
 
     def subscribe(
         self, table: BaseTable[T, Any], index: str = "", value: str = "", /
     ) -> AbstractContextManager[Subscription[tuple[T, ...], RowChange[T]]]:
-        """See `catalog.Registry.subscribe`."""
+        """Follow the rows of a table, or those with a value in an index: all, then each change.
+
+        with registry.subscribe(WORKERS, "model", "h100") as workers:
+            for update in workers:  # a tuple of rows, then RowChanges
+                print(workers.view)
+
+        Unlike `watch`, it transfers only the changes. The index `"key"` selects one row. After a
+        lost connection it continues with another server, without a gap; until then `view` still
+        answers, and `age` says how old it is. No block is needed for the changes alone.
+
+        The iterator raises each error that is not an outage: `PermissionDenied`, `ValueError` if
+        the servers have no such table or index, or `ProtocolError` if the rows are too large for a
+        message. The subscription keeps trying after them.
+        """
         return open_subscription(self, table, index, value)
 
     renew = blocking(client.Registry.renew, writes=False)
@@ -186,15 +251,20 @@ class RunningServer(Facade[ThreadCallers, server.RunningServer]):
 
     @property
     def knows_all_members(self) -> bool:
-        """See `catalog.RunningServer.knows_all_members`."""
+        """False in the server's first minute, in which `members` may lack some that are alive."""
         return self.inner.knows_all_members
 
     def do(self, command: Command[T]) -> T:
-        """See `catalog.RunningServer.do`."""
+        """Append a command to the log; return its result once it is applied.
+
+        Raises:
+            Refused: the command refused to run, and nothing changed.
+
+        """
         return self.callers.run(lambda: self.inner.do(command))
 
     def read(self, query: Query[T]) -> T:
-        """See `catalog.RunningServer.read`."""
+        """Return the result of a query. It sees all earlier writes."""
         return self.callers.run(lambda: self.inner.read(query), writes=False)
 
     propose = blocking(server.RunningServer.propose)
@@ -217,28 +287,40 @@ class Member(MemberFacade):
 
     @property
     def raft(self) -> quorum.blocking.Server | None:
-        """See `catalog.RunningNode.raft`."""
+        """The Raft server of this node, once it runs."""
         raft = self._node.raft
         return None if raft is None else quorum.blocking.Server(self.callers, raft)
 
     def is_ready(self) -> bool:
-        """See `catalog.RunningNode.is_ready`."""
+        """Return whether this node does its part; answer a readiness probe with this.
+
+        In a rolling restart, stop the next server only when this one is ready.
+        """
         return self.callers.run(self._node.is_ready, writes=False)
 
     def wait_leader(self) -> str:
-        """See `catalog.RunningNode.wait_leader`."""
+        """Wait until a leader answers; return its name. Use trio's timeouts to limit the wait."""
         return self.callers.run(self._node.wait_leader, writes=False)
 
     def hand_over(self) -> None:
-        """See `catalog.RunningNode.hand_over`."""
+        """Transfer leadership to another server if this one leads; call it before a restart."""
         self.callers.run(self._node.hand_over)
 
     def leave(self) -> None:
-        """See `catalog.RunningNode.leave`."""
+        """Leave the cluster: let the parts clean up, transfer leadership, and tell the others.
+
+        A node that stops without this looks like a crashed one. A server that leaves is removed
+        from the voters; it may return with its data.
+        """
         self.callers.run(self._node.leave)
 
     def renew_certificates(self) -> datetime | None:
-        """See `catalog.RunningNode.renew_certificates`."""
+        """Check the TLS files, which new connections use; return when the certificate expires.
+
+        Raises:
+            ConfigError: the files do not fit each other, or others would refuse the certificate.
+
+        """
         return self.callers.wait(immediate(self._node.renew_certificates))
 
 
@@ -249,7 +331,7 @@ class RunningNode(Member, Registry[running.RunningNode]):
 
     @property
     def server(self) -> RunningServer | None:
-        """See `catalog.RunningNode.server`."""
+        """The server of this node, once it takes part in Raft."""
         inner = self.inner.server
         return None if inner is None else RunningServer(self.callers, inner)
 

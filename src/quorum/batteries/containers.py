@@ -173,7 +173,7 @@ class Queue(Generic[V]):
         return len(self.items)
 
 
-TrioQueue: TypeAlias = Replica[Queue[V]] | Client
+TrioQueue: TypeAlias = Replica[Queue[V]] | Client[Queue[V]]
 
 
 @overload

@@ -42,7 +42,7 @@ GRACE: Final = 5.0
 SHUTDOWN_GAP_SECONDS: Final = 1.0
 """Blocks that end within this time of each other share one grace period."""
 
-TrioSchedules: TypeAlias = Replica[Schedules] | Client
+TrioSchedules: TypeAlias = Replica[Schedules] | Client[Schedules]
 
 _schedulers: list[Scheduler] = []
 """One for each open block of `every` in this process."""

@@ -302,7 +302,7 @@ class Locks:
         self.recovered_at = at.time
 
 
-TrioLock: TypeAlias = Replica[Lock] | Replica[Locks] | Client
+TrioLock: TypeAlias = Replica[Lock] | Replica[Locks] | Client[Lock] | Client[Locks]
 AsyncioLock: TypeAlias = Facade[AsyncioCallers, TrioLock]
 ThreadLock: TypeAlias = Facade[ThreadCallers, TrioLock]
 

@@ -12,7 +12,7 @@ from functools import partial
 from logging import WARNING
 from pathlib import Path as FilePath
 from random import Random
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 import trio
 from attrs import define, field, frozen
@@ -50,6 +50,12 @@ from quorumkit.system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")
 R = TypeVar("R")
+if TYPE_CHECKING:  # with the default, a client that was not given its class takes any command
+    import typing_extensions
+
+    S = typing_extensions.TypeVar("S", default=Any)
+else:
+    S = TypeVar("S")
 
 TIMEOUT: Final = 15.0
 """The default timeout of a call in seconds."""
@@ -116,7 +122,7 @@ class OpenClient:
             yield client
 
 
-class Client:
+class Client(Generic[S]):
     """A connection to a replicated object, or to a part of one. `connect` creates it.
 
     Any task may use it. Calls go to one server, soon the leader, and are repeated at the others if
@@ -130,9 +136,20 @@ class Client:
         self._shared, self._path, self._patient = shared, path, patient
 
     async def do(
-        self, command: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+        self, command: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Apply a command exactly once, and return its result; see `Replica.do` for the errors."""
+        """Apply a command exactly once on every server, and return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
+
+        Raises:
+            TypeError, ValueError: the cluster cannot take this command or these arguments.
+            CommandFailed: the method raised an exception, whose class the error has, too.
+            AppliedWithoutResult: it was applied, but its result cannot be sent.
+            Unavailable: it timed out, and nothing was written.
+            Indeterminate: it timed out, and may have been applied, or may yet be.
+
+        """
         return await self._shared.driver.run(self._write(command, args, kwargs))
 
     def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
@@ -145,14 +162,18 @@ class Client:
 
     async def do_or_undo(
         self,
-        act: Callable[[Client], Awaitable[R]],
-        undo: Callable[[Client, R], Awaitable[object]],
+        act: Callable[[Client[S]], Awaitable[R]],
+        undo: Callable[[Client[S], R], Awaitable[object]],
     ) -> R:
-        """See `Replica.do_or_undo`."""
+        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+
+        Use this for a command that takes something. Both functions run in trio, get a client whose
+        `do` has no timeout, and continue in the background after the caller has given up.
+        """
         return await self._claim(act, undo).wait()
 
     async def read(
-        self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Call a method that changes nothing on a server, and return its result (linearizable).
 
@@ -164,7 +185,7 @@ class Client:
         return await self._shared.driver.run(self._read(query, args, kwargs))
 
     async def look(
-        self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Like `read`, but stale: one server answers from its own copy, also without a majority.
 
@@ -183,7 +204,7 @@ class Client:
         return call
 
     def watch(
-        self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncWatch[R]:
         """Iterate over the results of `read`: the current one, and each later one that differs.
 
@@ -200,9 +221,9 @@ class Client:
         known = describe_query(self._shared.state_type, self._path, query)
         return known, known.encode_request(self._path, args, kwargs)
 
-    def part(self, choose: Callable[[Any], object]) -> Client:
+    def part(self, choose: Callable[[S], R]) -> Client[R]:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
-        chosen = choose(_Fields(self._path))
+        chosen = choose(cast("S", _Fields(self._path)))
         if not isinstance(chosen, _Fields):
             raise TypeError("`part` needs a function that returns a field of its argument")
         return Client(self._shared, chosen(), patient=self._patient)
@@ -230,25 +251,40 @@ class Client:
         return False
 
     async def add_member(self, name: NodeId, address: str) -> Index:
-        """See `Server.add_member`."""
+        """Add a server at `host:port` as a learner, and return the index of the change.
+
+        It becomes a voter once it has caught up. The errors are those of `Server.add_member`.
+        """
         return await self._change("", name, address)
 
     async def remove_member(self, name: NodeId) -> Index:
-        """See `Server.remove_member`."""
+        """Remove a server from the cluster for good, and return the index of the change.
+
+        Its vote no longer counts when this returns. The errors are those of `Server.remove_member`.
+        """
         return await self._change(name, "", "")
 
     async def replace_member(self, old: NodeId, new: NodeId, address: str) -> Index:
-        """See `Server.replace_member`."""
+        """Begin to replace a server by a new one at `host:port`; return the index of the change.
+
+        Stop the old one only when the new one is ready. `Server.replace_member` has the details.
+        """
         if not old or not new:
             raise ValueError("a server's name must not be empty")
         return await self._change(old, new, address)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
-        """See `Server.transfer_leadership`. The client finds the leader by itself."""
+        """Make this voter the leader, by default the one that has most of the log.
+
+        It returns when that voter leads, and raises `ChangeRefused` if it cannot take over.
+        """
         await self._ask("transfer", to or "")
 
     async def upgrade(self, version: int) -> None:
-        """See `Server.upgrade`."""
+        """Switch the cluster to this version of the class, for good, as `Server.upgrade` does.
+
+        Raises `ChangeRefused` unless all members and learners understand the version.
+        """
         await self._ask("upgrade", version)
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
@@ -260,8 +296,8 @@ class Client:
 
     def _claim(
         self,
-        act: Callable[[Client], Awaitable[R]],
-        undo: Callable[[Client, R], Awaitable[object]],
+        act: Callable[[Client[S]], Awaitable[R]],
+        undo: Callable[[Client[S], R], Awaitable[object]],
     ) -> Claim[R]:
         patient = Client(self._shared, self._path, patient=True)
         return Claim(self._shared.claims, partial(act, patient), partial(undo, patient))
@@ -403,14 +439,14 @@ class _Fields:
 @asynccontextmanager
 async def connect(
     servers: Iterable[str] | Callable[[], Iterable[str]],
-    state_type: Any = None,
+    state_type: type[S] | None = None,
     *,
     secret: str | None = None,
     secret_file: str | FilePath | None = None,
     tls: BaseTls | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
     open_stream: OpenStream | None = None,
-) -> AsyncIterator[Client]:
+) -> AsyncIterator[Client[S]]:
     """Use the replicated object of a cluster (`open_replica`) without being a member.
 
     The first call opens the connection. The client learns further addresses from the servers.
@@ -420,9 +456,9 @@ async def connect(
             `name=host:port`, unless the server's certificate contains the host name. A function
             that returns them is called before each attempt to connect, in any of the client's
             threads, so it must not wait. It may return none; calls then wait as in an outage.
-        state_type: the type of the replicated object. It is needed only if generic classes contain
-            more than plain values, as `Dict[str, Job]` does. Without it, calls that take or return
-            such values raise TypeError.
+        state_type: the class of the replicated object, against which type checkers check the calls.
+            At run time it is needed only if generic classes contain more than plain values, as
+            `Dict[str, Job]` does. Without it, calls with such values raise TypeError.
         secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
             `QUORUM_SECRET_FILE`.
         tls: a `Tls`, if the servers have certificate files instead. The certificate must name a

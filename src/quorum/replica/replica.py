@@ -142,7 +142,7 @@ class Replica(Generic[S]):
         Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
         get a replica whose `do` has no timeout, and continue in the background after the caller was
         cancelled or got `Indeterminate`. They fail only if this server stops, or is cut off until
-        its session expires.
+        its session expires. They always run in trio.
         """
         return await self._claim(act, undo).wait()
 
@@ -231,14 +231,13 @@ class Replica(Generic[S]):
         return Watch(self._session, lambda: self.look(question, *args, **kwargs))
 
     async def is_ready(self) -> bool:
-        """See `Server.is_ready`."""
+        """Return whether this server does its part; answer a readiness probe with this."""
         return await self.server.is_ready()
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
 
-        lock = replica.part(lambda app: app.lock)
-
+        For example, `replica.part(lambda app: app.lock)` returns a lock.
         """
         state = self._state
         chosen = choose(state)

@@ -20,7 +20,7 @@ from quorum.objects.replicated_object import Replicated
 from quorum.objects.running import serving
 from quorum.process.plan import NoProcess, Plan, make_plan
 from quorum.process.worker import Worker
-from quorum.remote.client import TIMEOUT, Client, connect
+from quorum.remote.client import TIMEOUT, Client, S, connect
 from quorum.replica.description import describe
 from quorum.replica.serve import exit_after_failure, serve_with
 from quorum.settings import Settings, load_settings
@@ -30,7 +30,7 @@ from quorumkit.nursery import shielded_tasks
 
 @asynccontextmanager
 async def serve_and_connect(
-    state: object,
+    state: S,
     *,
     name: NodeId | None = None,
     directory: str | Path | None = None,
@@ -46,7 +46,7 @@ async def serve_and_connect(
     file: str | Path | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
     exit_on_failure: bool = False,
-) -> AsyncIterator[Client]:
+) -> AsyncIterator[Client[S]]:
     """Use this in place of `serve` where several processes have the same settings.
 
     These workers share one server, which has a process of its own and ends after the last of them.
@@ -92,7 +92,7 @@ async def serve_and_connect(
 @asynccontextmanager
 async def _open_worker(
     state: object, settings: Settings, seconds: float, *, exit_on_failure: bool
-) -> AsyncIterator[Client]:
+) -> AsyncIterator[Client[S]]:
     if parse_address(settings.listen)[1] == 0:
         raise ConfigError(
             "the workers cannot find a server that has no fixed port: give one, for example with "

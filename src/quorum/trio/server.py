@@ -165,7 +165,8 @@ class Server:
         """Call a function between two runs of commands, and return its result.
 
         So the function sees a consistent state. If the machine is `in_thread`, the function runs
-        outside the event loop, and may be slow. After `read_barrier` the read is linearizable.
+        outside the event loop, and may be slow; otherwise it must not wait. After `read_barrier`
+        the read is linearizable.
         """
         if not self._loop.applier.has_state:
             await self.wait_applied(1)

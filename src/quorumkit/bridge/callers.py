@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial, update_wrapper
+from inspect import signature
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
 import trio
@@ -278,6 +279,15 @@ def as_async(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, 
         return method(self, *args, **kwargs)
 
     return update_wrapper(call, method)
+
+
+def wrap_manager(
+    call: Callable[P, T], original: Callable[..., object], returns: type, facade: object
+) -> Callable[P, T]:
+    """Let `help` show the original's parameters and docstring, but the wrapper's return type."""
+    shown = returns.__name__ + (f"[{facade.__name__}]" if isinstance(facade, type) else "")
+    vars(call)["__signature__"] = signature(original).replace(return_annotation=shown)
+    return update_wrapper(call, original)
 
 
 def no_facade(_: object, value: T) -> T:

@@ -24,6 +24,7 @@ from quorumkit.bridge.callers import (
     Startable,
     Watching,
     mark_use,
+    wrap_manager,
 )
 from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Portal, Start, start_portal, with_portal
@@ -327,10 +328,8 @@ def awaited(
 ) -> Callable[Concatenate[Facade[AsyncioCallers, S], P], Coroutine[Any, Any, T]]:
     """Wrap a trio method for asyncio. `writes=False` declares it read-only."""
 
-    def call(
-        self: Facade[AsyncioCallers, S], /, *args: P.args, **kwargs: P.kwargs
-    ) -> Coroutine[Any, Any, T]:
-        return self.callers.run(lambda: method(self.inner, *args, **kwargs), writes=writes)
+    async def call(self: Facade[AsyncioCallers, S], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self.callers.run(lambda: method(self.inner, *args, **kwargs), writes=writes)
 
     return update_wrapper(call, method)
 
@@ -356,7 +355,7 @@ def context(
         itself.append(manager)
         return manager
 
-    return update_wrapper(call, method)
+    return wrap_manager(call, method, AbstractAsyncContextManager, facade)
 
 
 def open_facade(
@@ -391,7 +390,7 @@ def opener(
     def call(*args: P.args, **kwargs: P.kwargs) -> AsyncOpening[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
 
-    return update_wrapper(call, open)
+    return wrap_manager(call, open, AsyncOpening, facade)
 
 
 def opener_with_functions(
@@ -414,4 +413,4 @@ def opener_with_functions(
     def call(*args: P.args, **kwargs: P.kwargs) -> AsyncOpening[F]:
         return AsyncOpening(partial(enter, args, kwargs))
 
-    return update_wrapper(call, open)
+    return wrap_manager(call, open, AsyncOpening, facade)

@@ -29,6 +29,7 @@ from quorumkit.bridge.callers import (
     Startable,
     Watching,
     mark_use,
+    wrap_manager,
 )
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Cancellable, Portal, Reply, Start, open_portal, with_portal
@@ -254,7 +255,7 @@ def context(
         itself.append(manager)
         return manager
 
-    return update_wrapper(call, method)
+    return wrap_manager(call, method, AbstractContextManager, facade)
 
 
 def open_facade(
@@ -290,7 +291,7 @@ def opener(
     def call(*args: P.args, **kwargs: P.kwargs) -> Opening[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
 
-    return update_wrapper(call, open)
+    return wrap_manager(call, open, Opening, facade)
 
 
 def opener_with_functions(
@@ -307,4 +308,4 @@ def opener_with_functions(
     def call(*args: P.args, **kwargs: P.kwargs) -> Opening[F]:
         return open_facade(call_adapted(open, args, kwargs, convert, in_thread), facade, make_error)
 
-    return update_wrapper(call, open)
+    return wrap_manager(call, open, Opening, facade)

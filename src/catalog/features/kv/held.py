@@ -38,7 +38,7 @@ class HeldFacade(LeaseFacade[C, Held]):
 
     @property
     def token(self) -> FencingToken:
-        """See `Held.token`."""
+        """The fencing token: show it to the protected resource. It grows with each holder."""
         return self.inner.token
 
 
@@ -47,5 +47,5 @@ class SessionFacade(LeaseFacade[C, LiveSession]):
 
     @property
     def id(self) -> str:
-        """See `LiveSession.id`."""
+        """The session's ID, for `Acquire` and `Release`."""
         return self.inner.id
