@@ -6,39 +6,78 @@ is nearly reStructuredText; `as_rst` does the rest.
 
 from __future__ import annotations
 
+import ast
+import inspect
 import re
 import runpy
 import sys
 from pathlib import Path
+from textwrap import indent
 from typing import Any
 
 from docutils import nodes
 from sphinx.application import Sphinx
 from sphinx.ext.napoleon import Config as Sections
 from sphinx.ext.napoleon import GoogleDocstring
+from sphinx.util.inspect import stringify_signature
+
+sys.path.append(str(Path(__file__).parent))  # for the extension name_links
 
 project = "quorumkit"
 suppress_warnings = ["ref.python"]  # names that quorum, quorum.aio and quorum.blocking share
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary", "name_links"]
 html_theme = "furo"
 html_title = "quorumkit"
 html_show_copyright = False
 root_doc = "docs/index"
-include_patterns = ["docs/**", "apps/*/docs/**", "benchmarks/**.md"]
-exclude_patterns = [".*", "build"]
+include_patterns = ["docs/**", "apps/*/docs/**", "benchmarks/**.md", "CHANGELOG.md"]
+include_patterns += ["examples/**.py", "apps/*/examples/*.py"]
+source_suffix = {".rst": "restructuredtext", ".md": "markdown", ".py": "markdown"}  # see `as_page`
+exclude_patterns = [".*", "build", "docs/*.py", "apps/*/docs/*.py"]
 default_role = "py:obj"
 myst_heading_anchors = 4
 myst_enable_extensions = ["colon_fence"]
+maximum_signature_line_length = 90
+toc_object_entries_show_parents = "hide"
 autodoc_member_order = "groupwise"
 autodoc_default_options = {"show-inheritance": True}
 autosummary_generate = False  # reference_pages.py writes the pages
 
 
+def as_page(_: Sphinx, page: str, source: list[str]) -> None:
+    """Make a page of an example's program, so that a link shows it and does not download it."""
+    if "examples/" in page:
+        source[0] = f"---\norphan: true\n---\n# `{page}.py`\n\n````python\n{source[0]}````\n"
+
+
+def as_written(_: Sphinx, what: str, _name: str, of: Any, *_rest: Any) -> tuple[str, str] | None:
+    """Show a function's annotations as they are in the source. Autodoc garbles `P.args`."""
+    if what not in ("function", "method") or not inspect.isfunction(of):
+        return None
+    text = stringify_signature(inspect.signature(of), unqualified_typehints=True)
+    text = re.sub(r"^\(self\b(: \w+\[.*?\])?(, /)?(, )?", "(", text)
+    parameters, _arrow, returned = re.sub(r"<function (\w+)>", r"\1", text).partition(" -> ")
+    if inspect.isasyncgenfunction(getattr(of, "__wrapped__", None)):  # `asynccontextmanager`
+        returned = returned.replace("AsyncIterator", "AbstractAsyncContextManager")
+    return parameters, returned
+
+
+def is_code(paragraph: str) -> bool:
+    """Return whether a paragraph of a docstring is an example that is not indented."""
+    try:
+        ast.parse(paragraph)
+    except SyntaxError:
+        return False
+    return "(" in paragraph
+
+
 def as_rst(_: Sphinx, what: str, name: str, _of: Any, _options: Any, lines: list[str]) -> None:
-    """Make a docstring's indented code literal, and its sections lists with links."""
+    """Make a docstring's code literal, and its sections lists with links."""
     found: list[str] = []
     last = ""
-    for line in lines:
+    paragraphs = "\n".join(lines).split("\n\n")
+    text = "\n\n".join(indent(one, "    ") if is_code(one) else one for one in paragraphs)
+    for line in text.split("\n"):
         deeper = len(line) - len(line.lstrip()) >= len(last) - len(last.lstrip()) + 4
         if line and deeper and found and not found[-1] and not last.endswith("::"):
             found += ["::", ""]
@@ -58,9 +97,12 @@ def resolve(app: Sphinx, env: Any, node: nodes.Element, text: nodes.Element) -> 
         return None
     documented = env.domains["py"].objects
     short = node["reftarget"].rpartition(".")[2]
+    home = node["reftarget"]
+    if short == home and short[:1].isupper():  # a class, from the package of the present module
+        home = node.get("py:module") or ""
     for package in ("quorum", "rumor", "catalog"):
         place = documented.get(f"{package}.{short}")
-        if place is not None and package in node["reftarget"]:
+        if place is not None and package in home:
             page = app.builder.get_relative_uri(node["refdoc"], place.docname)
             return nodes.reference("", "", text, refuri=f"{page}#{place.node_id}")
     return text
@@ -70,4 +112,6 @@ def setup(app: Sphinx) -> None:
     """See Sphinx."""
     runpy.run_path(str(Path(app.confdir, "reference_pages.py")))["write_pages"]()
     app.connect("autodoc-process-docstring", as_rst)
+    app.connect("autodoc-process-signature", as_written)
+    app.connect("source-read", as_page)
     app.connect("missing-reference", resolve)

@@ -50,6 +50,8 @@ def page(module: str, names: dict[str, str]) -> str:
     parts = [f"{module}\n{'=' * len(module)}", f".. automodule:: {module}"]
     if members:
         parts[-1] += f"\n   :members: {members}"
+    if module.endswith((".aio", ".blocking")):  # these inherit from classes that are not public
+        parts[-1] += "\n   :inherited-members: Catalog\n   :exclude-members: callers, inner"
     for name in constants:
         text = textwrap.indent(describe_constant(name, own[name]), "   ")
         parts.append(f".. py:data:: {name}\n\n{text}")

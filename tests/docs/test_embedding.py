@@ -16,6 +16,7 @@ pytestmark = pytest.mark.long
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = (
+    "index.md",
     "tutorials/embedding.md",
     "tutorials/leader-election.md",
     "registries/gossip.md",

@@ -32,7 +32,12 @@ TESTS = [
     for folder in ("tests/docs", "tests/examples", "tests/project", "apps/*/tests")
     for path in ROOT.glob(f"{folder}/test_*.py")
 ]
-PAGES = [*DOCS.rglob("*.md"), *ROOT.glob("apps/*/docs/*.md"), *ROOT.glob("benchmarks/**/*.md")]
+PAGES = [
+    ROOT / "CHANGELOG.md",
+    *DOCS.rglob("*.md"),
+    *ROOT.glob("apps/*/docs/*.md"),
+    *ROOT.glob("benchmarks/**/*.md"),
+]
 
 
 def test_every_page_has_a_place_in_the_site():
@@ -88,7 +93,7 @@ def test_each_code_block_is_run_or_marked_as_a_fragment():
 
 @pytest.mark.lint
 def test_the_site_is_built_without_a_warning(tmp_path):
-    """Its reference has each public name. This needs the dependency group `docs`."""
+    """Its reference has each public name, and guides link to it. This needs the group `docs`."""
     line = [
         sys.executable,
         "-m",
@@ -108,3 +113,9 @@ def test_the_site_is_built_without_a_warning(tmp_path):
         page = (tmp_path / "docs" / "reference" / f"{module}.html").read_text()
         described = re.findall(rf'<dt [^>]*id="{re.escape(module)}\.(\w+)"', page)
         assert sorted(described) == [name for name, home in homes.items() if home == module]
+        assert "~typing" not in page, module
+
+    guide = (tmp_path / "docs" / "raft" / "web.html").read_text()
+    assert 'href="../reference/quorum.aio.html#module-quorum.aio"' in guide
+    assert 'href="../../examples/shop.html"' in guide
+    assert 'quorum.html#quorum.Replica.do"' in (tmp_path / "docs" / "index.html").read_text()

@@ -299,7 +299,7 @@ class Member(MemberFacade):
         return await self.callers.run(self._node.is_ready, writes=False)
 
     async def wait_leader(self) -> str:
-        """Wait until a leader answers; return its name. Use trio's timeouts to limit the wait."""
+        """Wait until a leader answers, however long that takes, and return its name."""
         return await self.callers.run(self._node.wait_leader, writes=False)
 
     async def hand_over(self) -> None:
