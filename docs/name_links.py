@@ -31,7 +31,7 @@ ALSO_SETTINGS = {"quorum": {"check"}, "rumor": set(), "catalog": {"members", "le
 
 
 def short_names(package: str, kinds: dict[str, str]) -> dict[str, str]:
-    """Return the full names in a package by their short forms; `kinds` has Sphinx's object types."""
+    """Return the full names in a package by their short forms; `kinds` has their object types."""
     candidates = defaultdict(list)
     for name, kind in kinds.items():
         parts = name.split(".")

@@ -51,7 +51,8 @@ def page(module: str, names: dict[str, str]) -> str:
     if members:
         parts[-1] += f"\n   :members: {members}"
     if module.endswith((".aio", ".blocking")):  # these inherit from classes that are not public
-        parts[-1] += "\n   :inherited-members: Catalog\n   :exclude-members: callers, inner"
+        excluded = ", ".join(["callers", "inner", *constants, *sorted(names.keys() - own.keys())])
+        parts[-1] += f"\n   :inherited-members: Catalog\n   :exclude-members: {excluded}"
     for name in constants:
         text = textwrap.indent(describe_constant(name, own[name]), "   ")
         parts.append(f".. py:data:: {name}\n\n{text}")

@@ -218,7 +218,7 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         return Replica(self.callers, self.inner.part(choose))
 
 
-class Client(ClientFacade[AsyncioCallers, S]):
+class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Generic` to infer `S`
     """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
 
     In a forked process it connects again by itself.

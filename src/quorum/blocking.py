@@ -220,7 +220,7 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         return Replica(self.callers, self.inner.part(choose))
 
 
-class Client(ClientFacade[ThreadCallers, S]):
+class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Generic` to infer `S`
     """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
 
     In a forked process, such as a web server's worker, it connects again by itself.
