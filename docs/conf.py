@@ -50,8 +50,10 @@ def as_page(_: Sphinx, page: str, source: list[str]) -> None:
         source[0] = f"---\norphan: true\n---\n# `{page}.py`\n\n````python\n{source[0]}````\n"
 
 
-def as_written(_: Sphinx, what: str, _name: str, of: Any, *_rest: Any) -> tuple[str, str] | None:
+def as_written(_: Sphinx, what: str, name: str, of: Any, *_rest: Any) -> tuple[str, str] | None:
     """Show a function's annotations as they are in the source. Autodoc garbles `P.args`."""
+    if what == "class" and re.search(r"\.(aio|blocking)\.", name):
+        return "", ""  # users never call the constructor of a facade
     if what not in ("function", "method") or not inspect.isfunction(of):
         return None
     text = stringify_signature(inspect.signature(of), unqualified_typehints=True)

@@ -26,8 +26,12 @@ MAIN_CLASSES = {
     "catalog": ("catalog.Registry", "catalog.Catalog"),
 }
 """The pages name the methods of these classes without the class, as in `do`."""
-ALSO_SETTINGS = {"quorum": {"check"}, "rumor": set(), "catalog": {"members", "leader", "session"}}
-"""These words also name arguments or fields, so a link would often be wrong."""
+AMBIGUOUS = {
+    "quorum": {"check", "Counter"},
+    "rumor": set(),
+    "catalog": {"members", "leader", "session"},
+}
+"""These words also name arguments, fields or an example's class, so a link would often be wrong."""
 
 
 def short_names(package: str, kinds: dict[str, str]) -> dict[str, str]:
@@ -46,7 +50,7 @@ def short_names(package: str, kinds: dict[str, str]) -> dict[str, str]:
                 method = name.removeprefix(f"{owner}.")
                 found.setdefault(method, name)
                 found[f"{owner.partition('.')[2].lower()}.{method}"] = name  # `replica.do`
-    return {short: name for short, name in found.items() if short not in ALSO_SETTINGS[package]}
+    return {short: name for short, name in found.items() if short not in AMBIGUOUS[package]}
 
 
 def outermost(names: list[str]) -> str | None:

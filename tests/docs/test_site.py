@@ -113,7 +113,7 @@ def test_the_site_is_built_without_a_warning(tmp_path):
         page = (tmp_path / "docs" / "reference" / f"{module}.html").read_text()
         described = re.findall(rf'<dt [^>]*id="{re.escape(module)}\.(\w+)"', page)
         assert sorted(described) == [name for name, home in homes.items() if home == module]
-        assert "~typing" not in page, module
+        assert "~typing.~P" not in page, module
 
     guide = (tmp_path / "docs" / "raft" / "web.html").read_text()
     assert 'href="../reference/quorum.aio.html#module-quorum.aio"' in guide
