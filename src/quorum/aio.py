@@ -16,14 +16,21 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-import quorum
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
 from quorum.remote.client import AsyncWatch, OpenClient, S
+from quorum.remote.client import Client as TrioClient
+from quorum.remote.client import connect as trio_connect
 from quorum.remote.core.requests import RemoteCall
 from quorum.remote.drivers.on_asyncio import AsyncioDriver
 from quorum.remote.service import accept_clients
+from quorum.replica.replica import Replica as TrioReplica
+from quorum.replica.replica import open_replica as trio_open_replica
+from quorum.replica.serve import serve as trio_serve
+from quorum.replica.workers import serve_and_connect as trio_serve_and_connect
+from quorum.trio.server import Server as TrioServer
+from quorum.trio.server import open_server as trio_open_server
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
@@ -93,29 +100,29 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
             return await self.callers.run(lambda: self.inner.look(function), writes=False)
         return await self.callers.wait(immediate(function))
 
-    propose_many = awaited(quorum.Server.propose_many)
-    read_barrier = awaited(quorum.Server.read_barrier, writes=False)
-    change_members = awaited(quorum.Server.change_members)
-    add_member = awaited(quorum.Server.add_member)
-    remove_member = awaited(quorum.Server.remove_member)
-    replace_member = awaited(quorum.Server.replace_member)
-    upgrade = awaited(quorum.Server.upgrade)
-    transfer_leadership = awaited(quorum.Server.transfer_leadership)
-    take_snapshot = awaited(quorum.Server.take_snapshot, writes=False)
-    backup = awaited(quorum.Server.backup, writes=False)
-    statistics = awaited(as_async(quorum.Server.statistics), writes=False)
-    counters = awaited(as_async(quorum.Server.counters), writes=False)
-    wait_applied = awaited(quorum.Server.wait_applied, writes=False)
-    is_ready = awaited(quorum.Server.is_ready, writes=False)
-    wait_leader = awaited(quorum.Server.wait_leader, writes=False)
-    wait_role_change = awaited(quorum.Server.wait_role_change, writes=False)
+    propose_many = awaited(TrioServer.propose_many)
+    read_barrier = awaited(TrioServer.read_barrier, writes=False)
+    change_members = awaited(TrioServer.change_members)
+    add_member = awaited(TrioServer.add_member)
+    remove_member = awaited(TrioServer.remove_member)
+    replace_member = awaited(TrioServer.replace_member)
+    upgrade = awaited(TrioServer.upgrade)
+    transfer_leadership = awaited(TrioServer.transfer_leadership)
+    take_snapshot = awaited(TrioServer.take_snapshot, writes=False)
+    backup = awaited(TrioServer.backup, writes=False)
+    statistics = awaited(as_async(TrioServer.statistics), writes=False)
+    counters = awaited(as_async(TrioServer.counters), writes=False)
+    wait_applied = awaited(TrioServer.wait_applied, writes=False)
+    is_ready = awaited(TrioServer.is_ready, writes=False)
+    wait_leader = awaited(TrioServer.wait_leader, writes=False)
+    wait_role_change = awaited(TrioServer.wait_role_change, writes=False)
 
 
-class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
+class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
     """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
-        __getattr__ = quorum.Replica.__getattr__
+        __getattr__ = TrioReplica.__getattr__
 
     @property
     def server(self) -> Server:
@@ -147,8 +154,8 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
 
     async def do_or_undo(
         self,
-        act: Callable[[quorum.Replica[S]], Awaitable[T]],
-        undo: Callable[[quorum.Replica[S], T], Awaitable[object]],
+        act: Callable[[TrioReplica[S]], Awaitable[T]],
+        undo: Callable[[TrioReplica[S], T], Awaitable[object]],
     ) -> T:
         """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
 
@@ -249,8 +256,8 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
 
     async def do_or_undo(
         self,
-        act: Callable[[quorum.Client[S]], Awaitable[T]],
-        undo: Callable[[quorum.Client[S], T], Awaitable[object]],
+        act: Callable[[TrioClient[S]], Awaitable[T]],
+        undo: Callable[[TrioClient[S], T], Awaitable[object]],
     ) -> T:
         """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
 
@@ -312,22 +319,22 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
         await self.callers.run(partial(self.inner._shared.driver.wait, call), writes=call.writes)  # noqa: SLF001 - its facade
         return call.result()
 
-    backup = awaited(quorum.Client.backup, writes=False)
-    upgrade = awaited(quorum.Client.upgrade)
-    is_ready = awaited(quorum.Client.is_ready, writes=False)
-    status = awaited(quorum.Client.status, writes=False)
-    add_member = awaited(quorum.Client.add_member)
-    remove_member = awaited(quorum.Client.remove_member)
-    replace_member = awaited(quorum.Client.replace_member)
-    transfer_leadership = awaited(quorum.Client.transfer_leadership)
+    backup = awaited(TrioClient.backup, writes=False)
+    upgrade = awaited(TrioClient.upgrade)
+    is_ready = awaited(TrioClient.is_ready, writes=False)
+    status = awaited(TrioClient.status, writes=False)
+    add_member = awaited(TrioClient.add_member)
+    remove_member = awaited(TrioClient.remove_member)
+    replace_member = awaited(TrioClient.replace_member)
+    transfer_leadership = awaited(TrioClient.transfer_leadership)
 
 
 def _new_driver(shared: OpenClient, callers: AsyncioCallers) -> AsyncioDriver:
     return AsyncioDriver(shared.new_core(), callers.loop)
 
 
-connect = opener(quorum.connect, Client, make_error)
-serve = opener(quorum.serve, Replica, make_error)
-serve_and_connect = opener(quorum.serve_and_connect, Client, make_error)
-open_server = opener(quorum.open_server, Server, make_error)
-open_replica = opener(quorum.open_replica, Replica, make_error)
+connect = opener(trio_connect, Client, make_error)
+serve = opener(trio_serve, Replica, make_error)
+serve_and_connect = opener(trio_serve_and_connect, Client, make_error)
+open_server = opener(trio_open_server, Server, make_error)
+open_replica = opener(trio_open_replica, Replica, make_error)

@@ -16,14 +16,21 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-import quorum
 from quorum.calls.undo import Claim
 from quorum.facades import ClientFacade, ServerFacade, make_error
 from quorum.machine.state_machine import succeeded
 from quorum.remote.client import BlockingWatch, OpenClient, S
+from quorum.remote.client import Client as TrioClient
+from quorum.remote.client import connect as trio_connect
 from quorum.remote.core.requests import RemoteCall
 from quorum.remote.drivers.on_threads import ThreadDriver
 from quorum.remote.service import accept_clients
+from quorum.replica.replica import Replica as TrioReplica
+from quorum.replica.replica import open_replica as trio_open_replica
+from quorum.replica.serve import serve as trio_serve
+from quorum.replica.workers import serve_and_connect as trio_serve_and_connect
+from quorum.trio.server import Server as TrioServer
+from quorum.trio.server import open_server as trio_open_server
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
@@ -53,7 +60,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _submit(server: quorum.Server, command: bytes, reply: Reply[Any]) -> None:
+def _submit(server: TrioServer, command: bytes, reply: Reply[Any]) -> None:
     server.submit(command).then(reply)
 
 
@@ -101,29 +108,29 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
             return self.callers.run(lambda: self.inner.look(function), writes=False)
         return self.callers.wait(immediate(function))
 
-    propose_many = blocking(quorum.Server.propose_many)
-    read_barrier = blocking(quorum.Server.read_barrier, writes=False)
-    change_members = blocking(quorum.Server.change_members)
-    add_member = blocking(quorum.Server.add_member)
-    remove_member = blocking(quorum.Server.remove_member)
-    replace_member = blocking(quorum.Server.replace_member)
-    upgrade = blocking(quorum.Server.upgrade)
-    transfer_leadership = blocking(quorum.Server.transfer_leadership)
-    take_snapshot = blocking(quorum.Server.take_snapshot, writes=False)
-    backup = blocking(quorum.Server.backup, writes=False)
-    statistics = blocking(as_async(quorum.Server.statistics), writes=False)
-    counters = blocking(as_async(quorum.Server.counters), writes=False)
-    wait_applied = blocking(quorum.Server.wait_applied, writes=False)
-    is_ready = blocking(quorum.Server.is_ready, writes=False)
-    wait_leader = blocking(quorum.Server.wait_leader, writes=False)
-    wait_role_change = blocking(quorum.Server.wait_role_change, writes=False)
+    propose_many = blocking(TrioServer.propose_many)
+    read_barrier = blocking(TrioServer.read_barrier, writes=False)
+    change_members = blocking(TrioServer.change_members)
+    add_member = blocking(TrioServer.add_member)
+    remove_member = blocking(TrioServer.remove_member)
+    replace_member = blocking(TrioServer.replace_member)
+    upgrade = blocking(TrioServer.upgrade)
+    transfer_leadership = blocking(TrioServer.transfer_leadership)
+    take_snapshot = blocking(TrioServer.take_snapshot, writes=False)
+    backup = blocking(TrioServer.backup, writes=False)
+    statistics = blocking(as_async(TrioServer.statistics), writes=False)
+    counters = blocking(as_async(TrioServer.counters), writes=False)
+    wait_applied = blocking(TrioServer.wait_applied, writes=False)
+    is_ready = blocking(TrioServer.is_ready, writes=False)
+    wait_leader = blocking(TrioServer.wait_leader, writes=False)
+    wait_role_change = blocking(TrioServer.wait_role_change, writes=False)
 
 
-class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
+class Replica(_Closable, Facade[ThreadCallers, TrioReplica[S]], Generic[S]):
     """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
-        __getattr__ = quorum.Replica.__getattr__
+        __getattr__ = TrioReplica.__getattr__
 
     @property
     def server(self) -> Server:
@@ -153,8 +160,8 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
 
     def do_or_undo(
         self,
-        act: Callable[[quorum.Replica[S]], Awaitable[T]],
-        undo: Callable[[quorum.Replica[S], T], Awaitable[object]],
+        act: Callable[[TrioReplica[S]], Awaitable[T]],
+        undo: Callable[[TrioReplica[S], T], Awaitable[object]],
     ) -> T:
         """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
 
@@ -249,8 +256,8 @@ class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Gene
 
     def do_or_undo(
         self,
-        act: Callable[[quorum.Client[S]], Awaitable[T]],
-        undo: Callable[[quorum.Client[S], T], Awaitable[object]],
+        act: Callable[[TrioClient[S]], Awaitable[T]],
+        undo: Callable[[TrioClient[S], T], Awaitable[object]],
     ) -> T:
         """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
 
@@ -306,22 +313,22 @@ class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Gene
         callers.run(partial(self.inner._shared.driver.wait, call), writes=call.writes)  # noqa: SLF001 - its facade
         return call.result()
 
-    backup = blocking(quorum.Client.backup, writes=False)
-    upgrade = blocking(quorum.Client.upgrade)
-    is_ready = blocking(quorum.Client.is_ready, writes=False)
-    status = blocking(quorum.Client.status, writes=False)
-    add_member = blocking(quorum.Client.add_member)
-    remove_member = blocking(quorum.Client.remove_member)
-    replace_member = blocking(quorum.Client.replace_member)
-    transfer_leadership = blocking(quorum.Client.transfer_leadership)
+    backup = blocking(TrioClient.backup, writes=False)
+    upgrade = blocking(TrioClient.upgrade)
+    is_ready = blocking(TrioClient.is_ready, writes=False)
+    status = blocking(TrioClient.status, writes=False)
+    add_member = blocking(TrioClient.add_member)
+    remove_member = blocking(TrioClient.remove_member)
+    replace_member = blocking(TrioClient.replace_member)
+    transfer_leadership = blocking(TrioClient.transfer_leadership)
 
 
 def _new_driver(shared: OpenClient, _callers: ThreadCallers) -> ThreadDriver:
     return ThreadDriver(shared.new_core)
 
 
-connect = opener(quorum.connect, Client, make_error)
-serve = opener(quorum.serve, Replica, make_error)
-serve_and_connect = opener(quorum.serve_and_connect, Client, make_error)
-open_server = opener(quorum.open_server, Server, make_error)
-open_replica = opener(quorum.open_replica, Replica, make_error)
+connect = opener(trio_connect, Client, make_error)
+serve = opener(trio_serve, Replica, make_error)
+serve_and_connect = opener(trio_serve_and_connect, Client, make_error)
+open_server = opener(trio_open_server, Server, make_error)
+open_replica = opener(trio_open_replica, Replica, make_error)

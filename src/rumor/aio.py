@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias
 
-import rumor
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
@@ -22,9 +21,17 @@ from quorumkit.bridge.from_asyncio import (
     opener_with_functions,
 )
 from quorumkit.bridge.user_functions import UserLoop, adapted
+from rumor.core.effects import RecordChanged
 from rumor.core.messages import Address, Name, UserEvent
 from rumor.properties import AgentProperties, QuestionProperties, make_error
 from rumor.seeds import Seed
+from rumor.trio.agent import Agent as TrioAgent
+from rumor.trio.keys import ClusterKeys as TrioClusterKeys
+from rumor.trio.opening import open_agent as trio_open_agent
+from rumor.trio.polls import Poll as TrioPoll
+from rumor.trio.polls import Question as TrioQuestion
+from rumor.trio.polls import Response
+from rumor.trio.subscription import Subscription as TrioSubscription
 from rumor.trio.view import Member, MembershipEvent
 
 __all__ = ["Agent", "ClusterKeys", "Event", "Poll", "Question", "Subscription", "open_agent"]
@@ -33,29 +40,29 @@ __all__ = ["Agent", "ClusterKeys", "Event", "Poll", "Question", "Subscription", 
 class Question(QuestionProperties[AsyncioCallers]):
     """A query that this member may answer; see `rumor.Question`."""
 
-    answer = awaited(rumor.Question.answer)
+    answer = awaited(TrioQuestion.answer)
 
 
-Event: TypeAlias = MembershipEvent | UserEvent | Question | rumor.RecordChanged
+Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
 """The items of a subscription."""
 
 
 class Subscription(AsyncIterator[Event]):
     """An iterator over events; see `rumor.Subscription`."""
 
-    def __init__(self, callers: AsyncioCallers, subscription: rumor.Subscription) -> None:
+    def __init__(self, callers: AsyncioCallers, subscription: TrioSubscription) -> None:
         self._callers = callers
         self._events = AsyncioIterator(callers, subscription)
 
     async def __anext__(self) -> Event:
         event = await anext(self._events)
-        return Question(self._callers, event) if isinstance(event, rumor.Question) else event
+        return Question(self._callers, event) if isinstance(event, TrioQuestion) else event
 
 
-class Poll(AsyncioIterator[rumor.Response]):
+class Poll(AsyncioIterator[Response]):
     """A query of this agent and its answers, as they arrive; see `rumor.Poll`."""
 
-    def __init__(self, callers: AsyncioCallers, poll: rumor.Poll) -> None:
+    def __init__(self, callers: AsyncioCallers, poll: TrioPoll) -> None:
         super().__init__(callers, poll)
         self._poll = poll
 
@@ -65,14 +72,14 @@ class Poll(AsyncioIterator[rumor.Response]):
         return dict(self._poll.acknowledged)
 
 
-class ClusterKeys(Facade[AsyncioCallers, rumor.ClusterKeys]):
+class ClusterKeys(Facade[AsyncioCallers, TrioClusterKeys]):
     """The keys of the whole cluster; see `rumor.ClusterKeys`."""
 
-    list = awaited(rumor.ClusterKeys.list)
-    install = awaited(rumor.ClusterKeys.install)
-    use = awaited(rumor.ClusterKeys.use)
-    remove = awaited(rumor.ClusterKeys.remove)
-    rotate = awaited(rumor.ClusterKeys.rotate)
+    list = awaited(TrioClusterKeys.list)
+    install = awaited(TrioClusterKeys.install)
+    use = awaited(TrioClusterKeys.use)
+    remove = awaited(TrioClusterKeys.remove)
+    rotate = awaited(TrioClusterKeys.rotate)
 
 
 class Agent(AgentProperties[AsyncioCallers]):
@@ -107,22 +114,22 @@ class Agent(AgentProperties[AsyncioCallers]):
         seeds = adapted(seeds, UserLoop().adapt)
         return await self.callers.run(lambda: self.inner.join(seeds))
 
-    living = awaited(as_async(rumor.Agent.living))
-    rejoin = awaited(rumor.Agent.rejoin)
-    screen_calls = awaited(as_async(rumor.Agent.screen_calls))
-    set_cluster_id = awaited(as_async(rumor.Agent.set_cluster_id))
-    leave = awaited(rumor.Agent.leave)
-    dismiss = awaited(rumor.Agent.dismiss)
-    set_meta = awaited(rumor.Agent.set_meta)
-    publish = awaited(rumor.Agent.publish)
-    records = awaited(as_async(rumor.Agent.records))
-    broadcast = awaited(rumor.Agent.broadcast)
-    distance = awaited(as_async(rumor.Agent.distance))
-    coordinate_of = awaited(as_async(rumor.Agent.coordinate_of))
-    lost_probes = awaited(as_async(rumor.Agent.lost_probes))
-    statistics = awaited(as_async(rumor.Agent.statistics))
-    query = context(rumor.Agent.query, Poll)
-    subscribe = context(rumor.Agent.subscribe, Subscription)
+    living = awaited(as_async(TrioAgent.living))
+    rejoin = awaited(TrioAgent.rejoin)
+    screen_calls = awaited(as_async(TrioAgent.screen_calls))
+    set_cluster_id = awaited(as_async(TrioAgent.set_cluster_id))
+    leave = awaited(TrioAgent.leave)
+    dismiss = awaited(TrioAgent.dismiss)
+    set_meta = awaited(TrioAgent.set_meta)
+    publish = awaited(TrioAgent.publish)
+    records = awaited(as_async(TrioAgent.records))
+    broadcast = awaited(TrioAgent.broadcast)
+    distance = awaited(as_async(TrioAgent.distance))
+    coordinate_of = awaited(as_async(TrioAgent.coordinate_of))
+    lost_probes = awaited(as_async(TrioAgent.lost_probes))
+    statistics = awaited(as_async(TrioAgent.statistics))
+    query = context(TrioAgent.query, Poll)
+    subscribe = context(TrioAgent.subscribe, Subscription)
 
 
-open_agent = opener_with_functions(rumor.open_agent, Agent, make_error)
+open_agent = opener_with_functions(trio_open_agent, Agent, make_error)

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeAlias
 
-import rumor
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
@@ -25,9 +24,17 @@ from quorumkit.bridge.from_threads import (
     within,
 )
 from quorumkit.bridge.user_functions import adapted, in_thread
+from rumor.core.effects import RecordChanged
 from rumor.core.messages import Address, Name, UserEvent
 from rumor.properties import AgentProperties, QuestionProperties, make_error
 from rumor.seeds import Seed
+from rumor.trio.agent import Agent as TrioAgent
+from rumor.trio.keys import ClusterKeys as TrioClusterKeys
+from rumor.trio.opening import open_agent as trio_open_agent
+from rumor.trio.polls import Poll as TrioPoll
+from rumor.trio.polls import Question as TrioQuestion
+from rumor.trio.polls import Response
+from rumor.trio.subscription import Subscription as TrioSubscription
 from rumor.trio.view import Member, MembershipEvent
 
 __all__ = [
@@ -46,29 +53,29 @@ __all__ = [
 class Question(QuestionProperties[ThreadCallers]):
     """A query that this member may answer; see `rumor.Question`."""
 
-    answer = blocking(rumor.Question.answer)
+    answer = blocking(TrioQuestion.answer)
 
 
-Event: TypeAlias = MembershipEvent | UserEvent | Question | rumor.RecordChanged
+Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
 """The items of a subscription."""
 
 
 class Subscription(Iterator[Event]):
     """An iterator over events; see `rumor.Subscription`."""
 
-    def __init__(self, callers: ThreadCallers, subscription: rumor.Subscription) -> None:
+    def __init__(self, callers: ThreadCallers, subscription: TrioSubscription) -> None:
         self._callers = callers
         self._events = ThreadIterator(callers, subscription)
 
     def __next__(self) -> Event:
         event = next(self._events)
-        return Question(self._callers, event) if isinstance(event, rumor.Question) else event
+        return Question(self._callers, event) if isinstance(event, TrioQuestion) else event
 
 
-class Poll(ThreadIterator[rumor.Response]):
+class Poll(ThreadIterator[Response]):
     """A query of this agent and its answers, as they arrive; see `rumor.Poll`."""
 
-    def __init__(self, callers: ThreadCallers, poll: rumor.Poll) -> None:
+    def __init__(self, callers: ThreadCallers, poll: TrioPoll) -> None:
         super().__init__(callers, poll)
         self._poll = poll
 
@@ -78,14 +85,14 @@ class Poll(ThreadIterator[rumor.Response]):
         return dict(self._poll.acknowledged)
 
 
-class ClusterKeys(Facade[ThreadCallers, rumor.ClusterKeys]):
+class ClusterKeys(Facade[ThreadCallers, TrioClusterKeys]):
     """The keys of the whole cluster; see `rumor.ClusterKeys`."""
 
-    list = blocking(rumor.ClusterKeys.list)
-    install = blocking(rumor.ClusterKeys.install)
-    use = blocking(rumor.ClusterKeys.use)
-    remove = blocking(rumor.ClusterKeys.remove)
-    rotate = blocking(rumor.ClusterKeys.rotate)
+    list = blocking(TrioClusterKeys.list)
+    install = blocking(TrioClusterKeys.install)
+    use = blocking(TrioClusterKeys.use)
+    remove = blocking(TrioClusterKeys.remove)
+    rotate = blocking(TrioClusterKeys.rotate)
 
 
 class Agent(AgentProperties[ThreadCallers]):
@@ -120,22 +127,22 @@ class Agent(AgentProperties[ThreadCallers]):
         seeds = adapted(seeds, in_thread)
         return self.callers.run(lambda: self.inner.join(seeds))
 
-    living = blocking(as_async(rumor.Agent.living))
-    rejoin = blocking(rumor.Agent.rejoin)
-    screen_calls = blocking(as_async(rumor.Agent.screen_calls))
-    set_cluster_id = blocking(as_async(rumor.Agent.set_cluster_id))
-    leave = blocking(rumor.Agent.leave)
-    dismiss = blocking(rumor.Agent.dismiss)
-    set_meta = blocking(rumor.Agent.set_meta)
-    publish = blocking(rumor.Agent.publish)
-    records = blocking(as_async(rumor.Agent.records))
-    broadcast = blocking(rumor.Agent.broadcast)
-    distance = blocking(as_async(rumor.Agent.distance))
-    coordinate_of = blocking(as_async(rumor.Agent.coordinate_of))
-    lost_probes = blocking(as_async(rumor.Agent.lost_probes))
-    statistics = blocking(as_async(rumor.Agent.statistics))
-    query = context(rumor.Agent.query, Poll)
-    subscribe = context(rumor.Agent.subscribe, Subscription)
+    living = blocking(as_async(TrioAgent.living))
+    rejoin = blocking(TrioAgent.rejoin)
+    screen_calls = blocking(as_async(TrioAgent.screen_calls))
+    set_cluster_id = blocking(as_async(TrioAgent.set_cluster_id))
+    leave = blocking(TrioAgent.leave)
+    dismiss = blocking(TrioAgent.dismiss)
+    set_meta = blocking(TrioAgent.set_meta)
+    publish = blocking(TrioAgent.publish)
+    records = blocking(as_async(TrioAgent.records))
+    broadcast = blocking(TrioAgent.broadcast)
+    distance = blocking(as_async(TrioAgent.distance))
+    coordinate_of = blocking(as_async(TrioAgent.coordinate_of))
+    lost_probes = blocking(as_async(TrioAgent.lost_probes))
+    statistics = blocking(as_async(TrioAgent.statistics))
+    query = context(TrioAgent.query, Poll)
+    subscribe = context(TrioAgent.subscribe, Subscription)
 
 
-open_agent = opener_with_functions(rumor.open_agent, Agent, make_error)
+open_agent = opener_with_functions(trio_open_agent, Agent, make_error)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import rumor
 from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.portal import Ended
 from rumor.core.messages import Address, Coordinate, Name
 from rumor.errors import AgentClosed
+from rumor.trio.agent import Agent
+from rumor.trio.polls import Question
 
 
-class AgentProperties(Facade[C, rumor.Agent]):
+class AgentProperties(Facade[C, Agent]):
     """The properties of `rumor.Agent`."""
 
     @property
@@ -28,7 +29,7 @@ class AgentProperties(Facade[C, rumor.Agent]):
         return self.inner.coordinate
 
 
-class QuestionProperties(Facade[C, rumor.Question]):
+class QuestionProperties(Facade[C, Question]):
     """The properties of `rumor.Question`."""
 
     @property
