@@ -50,6 +50,9 @@ def page(module: str, names: dict[str, str]) -> str:
     parts = [f"{module}\n{'=' * len(module)}", f".. automodule:: {module}"]
     if members:
         parts[-1] += f"\n   :members: {members}"
+    if module.endswith((".aio", ".blocking")):  # these inherit from classes that are not public
+        excluded = ", ".join(["callers", "inner", *constants, *sorted(names.keys() - own.keys())])
+        parts[-1] += f"\n   :inherited-members: Catalog\n   :exclude-members: {excluded}"
     for name in constants:
         text = textwrap.indent(describe_constant(name, own[name]), "   ")
         parts.append(f".. py:data:: {name}\n\n{text}")

@@ -17,8 +17,9 @@ import rumor.blocking
 from quorumkit.bridge import portal
 
 FOR_TRIO_ONLY = {
-    # It returns a handle that only the trio thread may use; `propose` is built on it.
-    "quorum.Server": {"submit"},
+    # `submit` returns a handle that only the trio thread may use; `propose` is built on it. A
+    # lease must be published within that thread, before its messages leave.
+    "quorum.Server": {"submit", "publish_lease"},
     # `open_agent` and the agent itself call these, to drive the objects that users get.
     "rumor.Agent": {"close", "run"},
     "rumor.ClusterKeys": {"execute"},
