@@ -83,14 +83,14 @@ def volatile_log() -> None:
 
 def full_disk() -> None:
     """While the file `full` is beside the directory, no page can be written to any file."""
-    write_all = pages._write_all
+    write_all = pages.write_all
 
     def fail(descriptor, data, offset):
         if is_switched_on("full"):
             raise OSError(28, "No space left on device")
         write_all(descriptor, data, offset)
 
-    patch(pages, "_write_all", fail)
+    patch(pages, "write_all", fail)
 
 
 # Broken rules, which the tests must detect.

@@ -135,7 +135,7 @@ def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_pa
     write(machine, b"", b"1", {0: b"a", 1: b"b"}, count=2)
     machine.sync(1)
     write(machine, b"1", b"2", {1: b"x", 2: b"y"})
-    write_all = pages._write_all
+    write_all = pages.write_all
 
     def cut_power():
         copies.append(copy := shutil.copytree(machine.directory, tmp_path / str(len(copies))))
@@ -156,7 +156,7 @@ def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_pa
         unsynced.pop(os.fstat(descriptor).st_ino, None)
 
     with monkeypatch.context() as patch:
-        patch.setattr(pages, "_write_all", write_unsynced)
+        patch.setattr(pages, "write_all", write_unsynced)
         for module in (pages, machine_module):
             patch.setattr(module, "sync_file", sync)
         machine.sync(2)

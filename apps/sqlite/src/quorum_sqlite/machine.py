@@ -34,6 +34,7 @@ from quorum_sqlite.pages import (
 )
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
 from quorum_sqlite.redo_log import RedoLog
+from quorum_sqlite.shared import SharedPages, seal_leftover
 from quorumkit.system import sync_directory, sync_file
 
 MAGIC: Final = b"quorum.sqlite.pages/1\n"
@@ -93,12 +94,18 @@ class PageMachine(StateMachine, OnDisk):
         self.lock = Condition()
         self.on_change: Callable[[], None] = lambda: None
         """Is called under the lock, after each change of the state."""
+        self.shared = SharedPages()
         self._is_open = False
 
     def view(self) -> View:
         """Return the database as it is now."""
         with self.lock:
             return View(self.file, self.state.id, self.state.count)
+
+    def stop_sharing(self) -> bool:
+        """Make all new transactions ask. Return whether some that have not asked are still open."""
+        with self.lock:
+            return self.shared.stop()
 
     def page(self, number: int) -> bytes:
         """Return the page that a write changes. Pages beyond the end count as zeros."""
@@ -141,6 +148,7 @@ class PageMachine(StateMachine, OnDisk):
             case Step.REPAIR, [pages]:
                 for number, since, page in pages:
                     if state.wanted.get(number) == since:
+                        self.shared.seal()
                         self.file.repair(number, page)
                         del state.wanted[number]
         state.wanted = {page: since for page, since in state.wanted.items() if page < state.count}
@@ -165,22 +173,22 @@ class PageMachine(StateMachine, OnDisk):
         if state.staged_parts < parts:
             return
         staged, self._staged = self._staged, StagedPages(self.directory)
-        for number in staged:
-            self.file.change(number, staged[number])
-        for number in range(state.count, count):
-            if number not in staged:  # SQLite does not write new pages that are free
-                self.file.change(number, ZEROS)
+        self.shared.add(_changed_pages(staged, range(state.count, count)), id, count)
+        for number, page in _changed_pages(staged, range(state.count, count)):
+            self.file.change(number, page)
         state.wanted |= {number: id for number in state.wanted if number in staged}
         state.id, state.count, state.last_writes[sender] = id, count, id
         state.staged_id, state.staged_parts = b"", 0
 
     def after_recovery(self, index: int, stamp: int) -> None:  # noqa: ARG002 - see the base class
         """Forget the servers of the old cluster, and make open connections read the schema."""
-        self.state.queue.clear()
-        self.state.last_writes.clear()
-        if self.state.count:
-            self.state.id = index.to_bytes(12)
-            self.file.change(0, with_new_schema_cookie(self.page(0), self.state.id))
+        with self.lock:
+            self.shared.seal()
+            self.state.queue.clear()
+            self.state.last_writes.clear()
+            if self.state.count:
+                self.state.id = index.to_bytes(12)
+                self.file.change(0, with_new_schema_cookie(self.page(0), self.state.id))
 
     # The files. A checkpoint has the state, and the pages that the database file may still lack. It
     # is replaced atomically before that file is changed, so a torn write there does no harm.
@@ -189,6 +197,7 @@ class PageMachine(StateMachine, OnDisk):
         """See `OnDisk.open`."""
         assert directory is not None, "the server always has a data directory"
         self.directory = directory
+        seal_leftover(directory)
         for path in chain(directory.glob("incoming*"), directory.glob("journal-*")):
             path.unlink(missing_ok=True)
         self.redo_log = RedoLog(directory, self._load_checkpoint())
@@ -223,7 +232,10 @@ class PageMachine(StateMachine, OnDisk):
         )
         _save(self.directory / "checkpoint", chain([header], (recent[each] for each in numbers)))
         self.redo_log.clear(index)
-        with self.lock:  # a view may still read pages beyond the end
+        with self.lock:
+            # A shared file that begins after this has a frame for each page that is written here.
+            self.shared.seal()
+            # A view may still read pages beyond the end.
             count = max([self.state.count, *(view.count_in_file for view in file.views)])
         file.write(((number, recent[number]) for number in numbers), count)
         with self.lock:
@@ -234,6 +246,7 @@ class PageMachine(StateMachine, OnDisk):
 
     def close(self) -> None:
         """See `OnDisk.close`. The database file is closed when its last view ends."""
+        self.stop_sharing()
         if self._is_open:
             self.redo_log.close()
 
@@ -283,10 +296,19 @@ class PageMachine(StateMachine, OnDisk):
             for suffix in ("", ".checksums"):
                 (self.directory / f"incoming{suffix}").rename(path.with_suffix(suffix))
             with self.lock:
+                self.shared.seal()
                 self.state, self._staged, self.file = state, staged, PageFile(path)
                 self.on_change()
 
         return install
+
+
+def _changed_pages(staged: StagedPages, added: range) -> Iterator[tuple[int, bytes]]:
+    for number in staged:
+        yield number, staged[number]
+    for number in added:
+        if number not in staged:  # SQLite does not write new pages that are free
+            yield number, ZEROS
 
 
 def _read_header(pages: Iterator[bytes]) -> dict[str, Any]:

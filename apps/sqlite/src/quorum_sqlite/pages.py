@@ -73,7 +73,8 @@ def with_new_schema_cookie(first_page: bytes, seed: bytes) -> bytes:
     return patched(first_page, [(SCHEMA_COOKIE.start, cookie.to_bytes(4))])
 
 
-def _write_all(descriptor: int, data: bytes, offset: int) -> None:
+def write_all(descriptor: int, data: bytes, offset: int) -> None:
+    """Write all of the data at this offset, or raise `OSError`."""
     while data:  # on a full disk the first write is short, and the second one raises the error
         count = os.pwrite(descriptor, data, offset)
         data, offset = data[count:], offset + count
@@ -118,7 +119,7 @@ class PageMap:
             with tempfile.TemporaryFile(dir=self._directory) as file:
                 self._descriptor = os.dup(file.fileno())
             finalize(self, os.close, self._descriptor)
-        _write_all(self._descriptor, page + _checksum(number, page), place)
+        write_all(self._descriptor, page + _checksum(number, page), place)
         self._pages[number] = place
 
 
@@ -234,8 +235,8 @@ class PageFile:
     def write(self, pages: Iterable[tuple[int, bytes]], count: int) -> None:
         """Write pages with their checksums, cut the files to `count` pages, and sync them."""
         for number, page in pages:
-            _write_all(self._pages, page, number * PAGE)
-            _write_all(self._checksums, _checksum(number, page), number * _CHECKSUM.size)
+            write_all(self._pages, page, number * PAGE)
+            write_all(self._checksums, _checksum(number, page), number * _CHECKSUM.size)
         for descriptor, size in ((self._pages, PAGE), (self._checksums, _CHECKSUM.size)):
             os.ftruncate(descriptor, count * size)
             sync_file(descriptor)
@@ -268,6 +269,12 @@ class View:
     def keep(self, number: int, page: bytes) -> None:
         """Save a page that is about to change."""
         self._kept[number] = page
+
+    def keep_all_of(self, other: View) -> None:
+        """Go back to the time at which another view began."""
+        kept = other._kept
+        for number in kept:
+            self._kept[number] = kept[number]
 
     def advance(self, pages: PageMap, state_id: bytes, count: int) -> None:
         """Include a transaction."""

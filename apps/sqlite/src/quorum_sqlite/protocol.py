@@ -1,6 +1,6 @@
 """The protocol between the SQLite extension (`vfs.c`) and the server of its machine.
 
-Each SQLite connection has a connection to the Unix socket in the server's directory. A request is
+An SQLite connection sends its requests to the Unix socket in the server's directory. A request is
 a `REQUEST`, and only `WRITE` is followed by a page. A reply is a `REPLY`, followed by the reason
 for an error, the numbers of some pages, and these pages. Pages are numbered from 0.
 """
@@ -20,12 +20,13 @@ PAGES_MAX: Final = 64
 
 REASON_BYTES_MAX: Final = 511
 
-REQUEST: Final = Struct("=II")
-"""The `Request`, and the number of a page."""
+REQUEST: Final = Struct("=IIQ")
+"""The `Request`, the number of a page or frame, and the ID of the connection's shared file."""
 
-REPLY: Final = Struct("=iIIII")
-"""SQLite's result code, the number of pages of the database, whether the connection's cache is
-valid, the number of pages in this reply, and the length of the reason."""
+REPLY: Final = Struct("=iIIIQQQ")
+"""SQLite's result code, the length of the reason, the number of pages in this reply, that of the
+database, and the tag of the transaction's state. The first reply of a transaction also has the ID of
+a shared file with that state, and the state's last frame; see `shared.py`."""
 
 WAITING: Final = -1
 """The code of a reply which says that the server is at work, and that another reply follows."""
@@ -35,7 +36,7 @@ REFUSED: Final = 5  # SQLITE_BUSY
 
 
 class Request(IntEnum):
-    """What a connection asks for. `WRITE` and `END` get no reply."""
+    """What a connection asks for. `WRITE`, `END` and `ATTACH` get no reply."""
 
     BEGIN_READ = 0
     BEGIN_STALE_READ = 1
@@ -52,6 +53,8 @@ class Request(IntEnum):
     END = 8
     BEGIN_SALVAGE = 9
     """Read whatever this server has, however old. Only `export` does that."""
+    ATTACH = 10
+    """Continue a transaction that has begun without a request, on the state with this last frame."""
 
 
 class RequestFailed(Exception):

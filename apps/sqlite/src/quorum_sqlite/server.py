@@ -84,13 +84,19 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
             # delay each change of the turn.
             nursery.start_soon(server.wait_applied, 1 << 62)
             yield server
-            transactions.is_stopping = True
-            with trio.move_on_after(FINISH_SECONDS_MAX):
-                while transactions.sessions:  # noqa: ASYNC110 - threads change the set
-                    await trio.sleep(RETRY_SECONDS)
+            await _finish_transactions(machine, transactions)
             if server.is_leader and len(server.statistics().members.voters) > 1:
                 with trio.move_on_after(2 * election_timeout), suppress(quorum.ProposalError):
                     await server.transfer_leadership()
+
+
+async def _finish_transactions(machine: PagesAndSchedules, transactions: OpenTransactions) -> None:
+    """Begin no more transactions, and give the open ones some time to end."""
+    transactions.is_stopping = True
+    has_readers = partial(trio.to_thread.run_sync, machine.stop_sharing, abandon_on_cancel=True)
+    with trio.move_on_after(FINISH_SECONDS_MAX):
+        while await has_readers() or transactions.sessions:  # noqa: ASYNC110 - other processes end them
+            await trio.sleep(RETRY_SECONDS)
 
 
 def _check_directory(directory: Path) -> None:
@@ -200,7 +206,7 @@ async def _accept(listener: socket.socket, session: Callable[[socket.socket], Se
                 continue
             streams.discard(stream)
         with stream, suppress(OSError):
-            stream.send(REPLY.pack(REFUSED, 0, 0, 0, len(reason)) + reason.encode())
+            stream.send(REPLY.pack(REFUSED, len(reason), 0, 0, 0, 0, 0) + reason.encode())
         if trio.current_time() >= quiet_until:
             quiet_until = trio.current_time() + REFUSAL_LOG_SECONDS
             log.warning(reason)

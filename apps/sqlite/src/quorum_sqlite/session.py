@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from struct import pack
@@ -31,6 +30,7 @@ from quorum_sqlite.protocol import (
     RequestFailed,
     TurnLost,
 )
+from quorum_sqlite.shared import state_tag
 from quorum_sqlite.writer import Commit, Turn, Writer
 
 COMMIT_SECONDS_MAX = 30.0
@@ -44,9 +44,6 @@ REPAIR_SECONDS_MAX = 5.0
 
 WAITING_SECONDS: Final = 0.25
 """A waiting connection gets a sign of life this often. If it has given up, that ends its wait."""
-
-LIKELY_PAGES_MAX: Final = 8
-"""A transaction gets so many of the pages that its connection has last asked for at its start."""
 
 SCAN_PAGES_MIN: Final = 8
 """After a reply with so many consecutive pages, the server reads ahead."""
@@ -101,6 +98,8 @@ class Session:
         self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
         self._machine, self._transactions = writer.machine, transactions
         self._view: View | None = None
+        self._attach_to: tuple[int, int] | None = None
+        """The arguments of `ATTACH`. The next request performs it, and so can report its error."""
         self._turn: Turn | None = None
         self._complete, self._owner = complete, _describe_peer(stream)
         self._is_stale = False
@@ -110,7 +109,6 @@ class Session:
         self._write_error: OSError | None = None
         self._cached_id: bytes | None = None
         """The state whose pages SQLite has in its cache, if that is known."""
-        self._likely: deque[int] = deque(maxlen=LIKELY_PAGES_MAX)
         self._last_read = range(0)
 
     def run(self) -> None:
@@ -118,11 +116,13 @@ class Session:
         with self._stream, self._stream.makefile("rb") as requests, suppress(_Disconnected):
             try:
                 while True:
-                    kind, number = REQUEST.unpack(_receive(requests.read, REQUEST.size))
+                    kind, number, shared_id = REQUEST.unpack(_receive(requests.read, REQUEST.size))
                     if kind == Request.WRITE:
                         self._write(number, _receive(requests.read, PAGE))
+                    elif kind == Request.ATTACH:
+                        self._attach_to = shared_id, number
                     elif kind == Request.END:
-                        self._view = None
+                        self._view = self._attach_to = None
                         self._transactions.sessions.discard(self)
                     else:
                         self._answer(kind, number)
@@ -132,6 +132,8 @@ class Session:
 
     def _answer(self, kind: int, number: int) -> None:
         try:
+            if self._attach_to is not None:
+                self._attach(*self._attach_to)
             match kind:
                 case Request.READ:
                     self._reply(pages=self._read(number))
@@ -156,10 +158,10 @@ class Session:
         reason: str = "",
         *,
         pages: Mapping[int, bytes] = {},
-        is_cache_valid: bool = False,
+        shared: tuple[int, int] = (0, 0),
     ) -> None:
         text, count = reason.encode()[:REASON_BYTES_MAX], self._view.count if self._view else 0
-        header = REPLY.pack(code, count, is_cache_valid, len(pages), len(text))
+        header = REPLY.pack(code, len(text), len(pages), count, state_tag(self._cached_id), *shared)
         numbers = pack(f"={len(pages)}I", *pages)
         try:
             self._stream.sendall(b"".join([header, text, numbers, *pages.values()]))
@@ -187,16 +189,22 @@ class Session:
             self._wait(self._read_barrier(), lambda: _NO_MAJORITY)
         if kind == Request.BEGIN_STALE_READ:
             self._wait(self._complete, lambda: _INCOMPLETE)
+            self._machine.shared.allow_stale_reads()
         if kind == Request.BEGIN_WRITE:
             self._turn = self._writer.request_turn(self._owner)
             self._wait(self._turn.granted, self._writer.describe_holder)
-        view = self._machine.view()
-        is_cache_valid = view.state_id == self._cached_id
         with self._machine.lock:
-            numbers = {0} if is_cache_valid else {0, *self._likely}
-            pages = {number: view.read(number) for number in numbers if number < view.count}
+            view = self._machine.view()
+            shared = self._machine.shared.share(self._machine.file, view.state_id, view.count)
         self._view, self._cached_id = view, view.state_id
-        self._reply(pages=_undamaged(pages), is_cache_valid=is_cache_valid)
+        self._reply(shared=shared)
+
+    def _attach(self, shared_id: int, last: int) -> None:
+        """Take over a transaction that has begun without a request."""
+        self._transactions.sessions.add(self)
+        with self._machine.lock:
+            self._view = self._machine.shared.view(shared_id, last)
+        self._attach_to, self._cached_id, self._is_stale = None, self._view.state_id, True
 
     def _valid_view(self) -> View:
         if self._view is None:
@@ -207,8 +215,6 @@ class Session:
         """Return a page. In a scan, return more and more of the following ones with it."""
         view = self._valid_view()
         self._last_read = numbers = self._range_from(number, view)
-        if len(numbers) <= 2 and number not in self._likely:
-            self._likely.append(number)
         deadline = monotonic() + REPAIR_SECONDS_MAX
         while True:
             with self._machine.lock:

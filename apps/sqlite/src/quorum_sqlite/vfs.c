@@ -1,40 +1,47 @@
 /* An SQLite extension that leads the name of a replicated database to its server.
  *
  * It registers a VFS (https://sqlite.org/vfs.html) as the default one. SQLite sees an ordinary file
- * with a rollback journal, but each lock, read and write is a request to the server's Unix socket.
- * Where SQLite would sync the file, the server commits the pages through Raft. All other files stay
- * with the native VFS. `protocol.py` describes the requests, and `session.py` answers them.
+ * with a rollback journal, but locks and writes are requests to the server's Unix socket. Where
+ * SQLite would sync the file, the server commits the pages through Raft. `protocol.py` describes the
+ * requests, and `session.py` answers them. A reader usually needs none: see `shared.h`. All other
+ * files stay with the native VFS.
  *
  * This is C so that no Python code runs inside SQLite. There it would swallow the exceptions of
  * signal handlers, and wait for the GIL while it holds the mutex of a connection.
  */
 
 #define _GNU_SOURCE
+#define _FILE_OFFSET_BITS 64
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/file.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/un.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "names.h"
+#include "shared.h"
 #include "sqlite_abi.h"
 
 enum {
-    BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END, BEGIN_SALVAGE
+    BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END,
+    BEGIN_SALVAGE, ATTACH
 };
 enum {
     WAITING = -1, /* the code of a reply that only says that the server is still at work */
-    PAGE = 4096,
     PAGES_MAX = 64, /* in one reply, and in the buffer of a transaction */
     REASON_BYTES = 512,
     MEMORY_BYTES = 64 << 10, /* a journal keeps so much in memory, and the rest in a file */
@@ -43,8 +50,12 @@ enum {
     RECONNECT_MS = 50,
 };
 
-typedef struct { uint32_t kind, number; } Request;
-typedef struct { int32_t code; uint32_t count, is_cache_valid, pages, reason_bytes; } Reply;
+typedef struct { uint32_t kind, number; uint64_t shared_id; } Request;
+typedef struct {
+    int32_t code;
+    uint32_t reason_bytes, pages, count;
+    uint64_t state, shared_id, last_frame;
+} Reply;
 
 static sqlite3_vfs *native, replicated;
 
@@ -52,7 +63,7 @@ static sqlite3_vfs *native, replicated;
 
 typedef struct Database {
     sqlite3_file file;
-    struct Database *next; /* in the list `connected` */
+    struct Database *next; /* in the list `databases` */
     const char *path;
     void **connection;   /* with `cache=shared`, SQLite puts the present user of the file there */
     void **busy_handler; /* a function of SQLite, and its argument */
@@ -60,9 +71,12 @@ typedef struct Database {
     int lock, has_turn, is_cache_valid;
     uint32_t begin_read; /* the request with which a reader begins */
     uint32_t count;      /* of pages */
+    uint64_t state;      /* the tag of the state whose pages SQLite has in its cache, or 0 */
+    int is_local;        /* the server does not know of the transaction */
+    Shared shared;
     char reason[REASON_BYTES];      /* of the last error */
     char waiting_for[REASON_BYTES]; /* becomes the reason if the connection gives up */
-    /* The pages that this transaction has received, each at its number modulo PAGES_MAX. */
+    /* Some pages of that state, each at its number modulo PAGES_MAX. */
     int64_t numbers[PAGES_MAX];
     char (*pages)[PAGE];
     /* Written pages that go out together with the next request. */
@@ -78,44 +92,49 @@ static int64_t now_ms(void) {
     return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
-/* A forked child closes its copies of all sockets. Otherwise the server would not notice the death
- * of the parent, which would keep its turn for as long as the child lives. */
+/* A forked child closes its copies of all sockets and shared files. Otherwise a dead parent would
+ * keep its turn for as long as the child lives, and each would remove the pins of the other. The
+ * mutex keeps a fork from happening while one of these is opened or closed. */
 
-static Database *connected;
-static pthread_mutex_t connected_mutex = PTHREAD_MUTEX_INITIALIZER;
+static Database *databases;
+static pthread_mutex_t fork_mutex = PTHREAD_MUTEX_INITIALIZER;
 
-static void lock_connected(void) { pthread_mutex_lock(&connected_mutex); }
-static void unlock_connected(void) { pthread_mutex_unlock(&connected_mutex); }
+static void block_forks(void) { pthread_mutex_lock(&fork_mutex); }
+static void allow_forks(void) { pthread_mutex_unlock(&fork_mutex); }
 static int is_connected(Database *db) { return db->socket >= 0; }
 
 static void open_socket(Database *db) {
-    lock_connected();
+    block_forks();
     db->socket = socket(AF_UNIX, SOCK_STREAM, 0);
-    if (is_connected(db)) {
-        fcntl(db->socket, F_SETFD, FD_CLOEXEC);
-        db->next = connected;
-        connected = db;
-    }
-    unlock_connected();
+    if (is_connected(db)) fcntl(db->socket, F_SETFD, FD_CLOEXEC);
+    allow_forks();
 }
 
 static void disconnect(Database *db) {
     db->unsent_bytes = 0;
     if (!is_connected(db)) return;
-    lock_connected();
-    Database **link = &connected;
-    while (*link != db) link = &(*link)->next;
-    *link = db->next;
+    block_forks();
     close(db->socket);
     db->socket = -1;
-    unlock_connected();
+    allow_forks();
+}
+
+static void reopen_shared(Database *db) {
+    block_forks();
+    close_shared(&db->shared);
+    open_shared(&db->shared, db->path);
+    allow_forks();
 }
 
 static void disconnect_child(void) {
-    unlock_connected();
-    for (Database *db; (db = connected); disconnect(db))
+    allow_forks();
+    for (Database *db = databases; db; db = db->next) {
+        disconnect(db);
+        close_shared(&db->shared);
+        db->is_local = 0;
         if (db->lock != SQLITE_LOCK_NONE)
             strcpy(db->reason, "The transaction belongs to the process that has forked this one.");
+    }
 }
 
 static int lose_server(Database *db, int code) {
@@ -174,7 +193,7 @@ static int flush(Database *db) {
 
 /* Send a request. One with a page waits for the next request, as long as there is room. */
 static int send_request(Database *db, uint32_t kind, uint32_t number, const void *page) {
-    Request request = {kind, number};
+    Request request = {kind, number, shared_id(&db->shared)};
     memcpy(db->unsent + db->unsent_bytes, &request, sizeof request);
     db->unsent_bytes += sizeof request;
     if (!page) return flush(db);
@@ -186,6 +205,7 @@ static int send_request(Database *db, uint32_t kind, uint32_t number, const void
 static int receive_reply(Database *db, Reply *reply) {
     uint32_t numbers[PAGES_MAX];
     if (!receive(db, reply, sizeof *reply)) return 0;
+    unpin(&db->shared); /* the server has a view for the transaction now */
     if (reply->pages > PAGES_MAX || reply->reason_bytes >= REASON_BYTES) return 0;
     if (reply->reason_bytes) {
         char *text = reply->code == WAITING ? db->waiting_for : db->reason;
@@ -211,7 +231,17 @@ static int call(Database *db, uint32_t kind, uint32_t number) {
         if (!receive_reply(db, &reply))
             return lose_server(db, kind == SYNC ? SQLITE_IOERR_FSYNC : SQLITE_IOERR_ACCESS);
     } while (reply.code == WAITING);
+    if (kind == SYNC && reply.code == SQLITE_OK) db->state = reply.state;
     return reply.code;
+}
+
+/* Hand a local transaction over to the server. The request that follows reports any failure. */
+static void attach(Database *db) {
+    if (!db->is_local) return;
+    db->is_local = 0;
+    if (is_connected(db) && is_readable(db->socket, 0)) disconnect(db); /* its server has ended */
+    if (is_connected(db) || connect_to_server(db)) send_request(db, ATTACH, db->shared.last, NULL);
+    else lose_server(db, SQLITE_IOERR_ACCESS);
 }
 
 /* Waiting for a lock. SQLite's busy handler knows the connection's timeout, and sleeps through this
@@ -272,13 +302,32 @@ static int will_write(Database *db) {
     return 0;
 }
 
+static void forget_pages(Database *db) { memset(db->numbers, -1, sizeof db->numbers); }
+
+static void set_state(Database *db, uint64_t state, uint32_t count) {
+    if (state != db->state) {
+        forget_pages(db);
+        db->is_cache_valid = 0;
+    }
+    db->state = state;
+    db->count = count;
+}
+
+/* Return whether a reader has begun without a request. */
+static int begin_locally(Database *db) {
+    if (!is_current(&db->shared)) reopen_shared(db);
+    uint64_t state = pin_newest(&db->shared, db->begin_read != BEGIN_READ);
+    if (state) set_state(db, state, db->shared.count);
+    return db->is_local = state != 0;
+}
+
 static int begin(Database *db) {
     uint32_t kind = will_write(db) ? BEGIN_WRITE : db->begin_read;
+    if (kind != BEGIN_WRITE && begin_locally(db)) return SQLITE_OK;
     int64_t began = now_ms();
     Reply reply;
     int code;
     do { /* a server that restarts is no error */
-        memset(db->numbers, -1, sizeof db->numbers);
         if (is_connected(db) || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
         else code = lose_server(db, SQLITE_IOERR_ACCESS);
     } while (db->socket < 0 && code == SQLITE_IOERR_ACCESS && keep_waiting(db, began));
@@ -286,8 +335,10 @@ static int begin(Database *db) {
         disconnect(db); /* this gives up the place in the queue */
         return code == SQLITE_IOERR_ACCESS ? SQLITE_BUSY : code;
     }
-    db->count = reply.count;
-    db->is_cache_valid &= reply.is_cache_valid;
+    set_state(db, reply.state, reply.count);
+    if (shared_id(&db->shared) != reply.shared_id) reopen_shared(db);
+    db->shared.count = shared_id(&db->shared) == reply.shared_id ? reply.count : 0;
+    db->shared.last = reply.last_frame;
     db->has_turn = kind == BEGIN_WRITE;
     return SQLITE_OK;
 }
@@ -296,6 +347,7 @@ static int begin(Database *db) {
 static int end_turn(Database *db, uint32_t kind) {
     if (!db->has_turn) return SQLITE_OK;
     db->has_turn = 0;
+    forget_pages(db); /* some may be of a write that is not committed */
     return call(db, kind, 0);
 }
 
@@ -312,6 +364,7 @@ static int database_lock(sqlite3_file *file, int level) {
                  "what is in its place, and restart the server.", db->path);
         code = SQLITE_IOERR_ACCESS;
     } else if (db->lock == SQLITE_LOCK_SHARED && !db->has_turn) {
+        attach(db);
         if (!is_connected(db)) return SQLITE_IOERR_ACCESS;
         code = request_lock(db, UPGRADE, now_ms(), &reply);
         db->has_turn = code == SQLITE_OK;
@@ -324,10 +377,24 @@ static int database_lock(sqlite3_file *file, int level) {
 static int database_unlock(sqlite3_file *file, int level) {
     Database *db = (Database *)file;
     end_turn(db, RELEASE);
-    int ends = level == SQLITE_LOCK_NONE && db->lock != level;
-    if (ends && is_connected(db) && !send_request(db, END, 0, NULL)) disconnect(db);
+    if (level == SQLITE_LOCK_NONE && db->lock != level) {
+        unpin(&db->shared);
+        if (!db->is_local && is_connected(db) && !send_request(db, END, 0, NULL)) disconnect(db);
+    }
     db->lock = level;
     return SQLITE_OK;
+}
+
+/* Put a page into its place in `db->pages`. */
+static int fetch_page(Database *db, uint32_t number) {
+    uint32_t slot = number % PAGES_MAX;
+    db->numbers[slot] = -1;
+    if (read_shared(&db->shared, number, db->pages[slot])) {
+        db->numbers[slot] = number;
+        return SQLITE_OK;
+    }
+    attach(db);
+    return call(db, READ, number);
 }
 
 static int database_read(sqlite3_file *file, void *buffer, int size, int64_t offset) {
@@ -348,7 +415,10 @@ static int database_read(sqlite3_file *file, void *buffer, int size, int64_t off
     if (offset % PAGE + size > PAGE) return SQLITE_IOERR_ACCESS;
     /* A writer has reserved the file by now. So this statement writes to another database. */
     if (db->lock == SQLITE_LOCK_SHARED && number > 0) code = end_turn(db, RELEASE);
-    if (code == SQLITE_OK && db->numbers[slot] != number) code = call(db, READ, number);
+    if (code != SQLITE_OK) return code;
+    /* SQLite caches whole pages itself, but reads a part of the first one for each transaction. */
+    if (size == PAGE && read_shared(&db->shared, number, buffer)) return SQLITE_OK;
+    if (db->numbers[slot] != number) code = fetch_page(db, number);
     if (code == SQLITE_OK) memcpy(buffer, db->pages[slot] + offset % PAGE, size);
     return code;
 }
@@ -366,6 +436,7 @@ static int database_write(sqlite3_file *file, const void *page, int size, int64_
         strcpy(db->reason, "A replicated database needs `PRAGMA locking_mode = NORMAL`.");
     if (!db->has_turn || !is_connected(db)) return SQLITE_IOERR_ACCESS;
     if (db->numbers[number % PAGES_MAX] == number) db->numbers[number % PAGES_MAX] = -1;
+    db->state = db->shared.count = 0; /* only the server has the written pages */
     if (number >= db->count) db->count = number + 1;
     return send_request(db, WRITE, number, page) ? SQLITE_OK : lose_server(db, SQLITE_IOERR_ACCESS);
 }
@@ -407,6 +478,12 @@ static int database_control(sqlite3_file *file, int operation, void *argument) {
 static int database_close(sqlite3_file *file) {
     Database *db = (Database *)file;
     disconnect(db);
+    block_forks();
+    close_shared(&db->shared);
+    Database **link = &databases;
+    while (*link != db) link = &(*link)->next;
+    *link = db->next;
+    allow_forks();
     free(db->pages);
     free(db->unsent);
     return SQLITE_OK;
@@ -431,6 +508,10 @@ static int open_database(Database *db, const char *path) {
         return SQLITE_CANTOPEN;
     if (sqlite3.uri_boolean(path, "stale", 0)) db->begin_read = BEGIN_STALE_READ;
     if (sqlite3.uri_boolean(path, "salvage", 0)) db->begin_read = BEGIN_SALVAGE;
+    block_forks();
+    db->next = databases;
+    databases = db;
+    allow_forks();
     db->pages = malloc(PAGES_MAX * PAGE);
     db->unsent = malloc(UNSENT_BYTES_MAX + sizeof(Request));
     if (!db->pages || !db->unsent || !remember(path)) {
@@ -550,7 +631,8 @@ static int access_file(sqlite3_vfs *vfs, const char *name, int flags, int *answe
 
 static int register_vfs(void) {
     if (sqlite3.vfs_find("quorum")) return SQLITE_OK; /* by another copy of this library */
-    if (pthread_atfork(lock_connected, unlock_connected, disconnect_child)) return SQLITE_NOMEM;
+    if (pthread_atfork(block_forks, allow_forks, disconnect_child)) return SQLITE_NOMEM;
+    load_zlib();
     native = sqlite3.vfs_find(NULL);
     replicated = *native;
     if (replicated.version > 3) replicated.version = 3;

@@ -32,6 +32,10 @@ PART_PAGES_MAX: Final = 128
 PROBES_MAX: Final = 8
 """A server loses its turn when another has committed so many probes since its last sign of life."""
 
+KEEP_TURN_AFTER: Final = 4
+"""A commit gives the turn back, because the next writer is probably on another machine, which then
+saves an entry. But a server that has made so many commits in a row keeps it until another asks."""
+
 LONG_TURN_SECONDS: Final = 5.0
 """A transaction is logged if it has had the turn for so long, and others wait."""
 
@@ -59,6 +63,8 @@ class Commit:
     numbers: list[int]
     """The changed pages, in the order in which they are sent."""
     count: int
+    gives_turn_back: bool
+    """This never changes, or a late copy of the entry could end the turn of the next transaction."""
     id: bytes = field(factory=lambda: os.urandom(12))
     is_committed: bool = False
     ended: Event = field(factory=Event)
@@ -82,6 +88,7 @@ class Writer:
         self._commit: Commit | None = None
         self._is_turn_used = False
         """While other servers wait, each gets the turn for one transaction."""
+        self._commits_in_a_row = 0
         self._turns = self._signs_of_life = -1
         self._probes = 0
         """The probes that this server has sent since the last sign of life."""
@@ -123,7 +130,10 @@ class Writer:
         with self._lock:
             if self._turn is not turn:
                 raise TurnLost
-            self._commit = commit = Commit(view.state_id, pages, numbers, count)
+            follows_own = self.machine.state.last_writes.get(self._name) == view.state_id
+            self._commits_in_a_row = self._commits_in_a_row + 1 if follows_own else 1
+            gives_turn_back = not self._waiting and self._commits_in_a_row < KEEP_TURN_AFTER
+            self._commit = commit = Commit(view.state_id, pages, numbers, count, gives_turn_back)
             self.end_turn(turn)
             return commit
 
@@ -212,7 +222,8 @@ class Writer:
         if self._name not in state.queue:
             return [[Step.JOIN]] if self._waiting else []
         if state.queue[0] == self._name:
-            return self._holder_steps() if len(state.queue) > 1 else []
+            is_leaving = len(state.queue) > 1 or (self._commit and self._commit.gives_turn_back)
+            return self._holder_steps() if is_leaving else []
         if self._probes >= PROBES_MAX:
             return [[Step.EVICT, state.signs_of_life]]
         if self._waiting and self._seconds_to_probe() <= 0:
