@@ -30,7 +30,7 @@ from quorum.settings import Settings, load_settings
 from quorum_sqlite.child import STARTED
 from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
-from quorum_sqlite.server import open_database
+from quorum_sqlite.server import LeaseClock, open_database
 from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
 
@@ -48,7 +48,7 @@ def main(arguments: list[str] | None = None) -> int:
             case "serve":
                 text = "%(asctime)s %(levelname)s %(message)s"
                 logging.basicConfig(level=options.log_level, format=text)
-                trio.run(_serve, _settings(options), options)
+                trio.run(_serve, _settings(options), options, clock=LeaseClock())
             case "run":
                 _run(options.program, options.database)
             case "import":

@@ -250,17 +250,19 @@ class View:
     """The database as one transaction sees it. Use it only under the lock of the machine.
 
     A view delays no commit: it keeps the old content of each page that is overwritten. Overlays are
-    the pages that its own connection has committed since, while a cursor stayed open.
+    the pages that its own connection has committed since, while a cursor stayed open. With a `base`,
+    the view begins with the pages of that older view, and not with the present ones.
     """
 
-    def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:
+    def __init__(self, file: PageFile, state_id: bytes, count: int, base: View | None = None) -> None:
         self.state_id, self.count = state_id, count
         self.count_in_file = count
-        self._file = file
+        self._source: PageFile | View = base or file
         self._kept = PageMap(file.path.parent)
         self._overlays: list[PageMap] = []
         self._ahead: dict[range, list[bytes]] = {}
-        file.views.add(self)
+        if base is None:
+            file.views.add(self)
 
     def reads_from_file(self, number: int) -> bool:
         """Return whether this view would notice a change of this page in the file."""
@@ -269,12 +271,6 @@ class View:
     def keep(self, number: int, page: bytes) -> None:
         """Save a page that is about to change."""
         self._kept[number] = page
-
-    def keep_all_of(self, other: View) -> None:
-        """Go back to the time at which another view began."""
-        kept = other._kept
-        for number in kept:
-            self._kept[number] = kept[number]
 
     def advance(self, pages: PageMap, state_id: bytes, count: int) -> None:
         """Include a transaction."""
@@ -294,7 +290,7 @@ class View:
                 return overlay[number]
         if number in self._kept:
             return self._kept[number]
-        return self._file.read(number) if number < self.count_in_file else ZEROS
+        return self._source.read(number) if number < self.count_in_file else ZEROS
 
     def read_ahead(self, numbers: range) -> None:
         """Read the pages now that the next call of `read_many` will probably ask for."""
@@ -306,5 +302,5 @@ class View:
             return self._ahead.pop(numbers)
         if self._overlays or numbers.stop > self.count_in_file:
             return [self.read(number) for number in numbers]
-        kept, pages = self._kept, zip(numbers, self._file.read_many(numbers), strict=True)
+        kept, pages = self._kept, zip(numbers, self._source.read_many(numbers), strict=True)
         return [kept[number] if number in kept else page for number, page in pages]  # noqa: SIM401 - not a dict

@@ -34,6 +34,8 @@ WAITING: Final = -1
 REFUSED: Final = 5  # SQLITE_BUSY
 """The code of the only reply to a connection for which the server has no room."""
 
+NO_MAJORITY: Final = "This server cannot reach a majority of the cluster."
+
 
 class Request(IntEnum):
     """What a connection asks for. `WRITE`, `END` and `ATTACH` get no reply."""

@@ -25,6 +25,7 @@ from quorum_sqlite.protocol import REFUSED, REPLY, SOCKET_NAME
 from quorum_sqlite.redo_log import RedoLog
 from quorum_sqlite.schedules import PagesAndSchedules
 from quorum_sqlite.session import OpenTransactions, Session
+from quorum_sqlite.shared import SharedPages, lease_time
 from quorum_sqlite.writer import Writer, log
 from quorumkit.nursery import background_tasks
 
@@ -42,20 +43,40 @@ REFUSAL_LOG_SECONDS: Final = 60.0
 FINISH_SECONDS_MAX = 3.0
 """A server that is told to stop waits so long for its open transactions."""
 
+LEASES_PER_ELECTION_TIMEOUT: Final = 5
+"""This gives the default of `read_lease`: 0.1 seconds in a LAN."""
+
 RETRY_SECONDS: Final = 0.02
 SOCKET_PATH_BYTES_MAX: Final = 100
 """The limit of the system is 107 bytes on Linux, and 103 on macOS."""
 
 
+class LeaseClock(trio.abc.Clock):
+    """Runs the server on the clock with which connections check the end of its lease."""
+
+    def start_clock(self) -> None:
+        """Do nothing, because the system's clock is always running."""
+
+    def current_time(self) -> float:
+        """Return the time in seconds."""
+        return lease_time()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """Return the seconds until the deadline."""
+        return deadline - lease_time()
+
+
 @asynccontextmanager
 async def open_database(settings: Settings, database: Path | None) -> AsyncIterator[quorum.Server]:
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
+    assert isinstance(trio.lowlevel.current_clock(), LeaseClock), "leases need this clock"
     _check_directory(settings.directory)
     await settings.check_protection()
     if database is not None:
         _prepare_name(database, settings.directory)
-    settings = evolve(settings, raft=evolve(settings.raft, forward=True))
-    election_timeout = settings.raft.election_timeout
+    election_timeout, lease = settings.raft.election_timeout, settings.raft.read_lease
+    lease = election_timeout / LEASES_PER_ELECTION_TIMEOUT if lease is None else lease
+    settings = evolve(settings, raft=evolve(settings.raft, forward=True, read_lease=lease))
     machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)
     async with (
         quorum.open_server(settings.name, machine, timeout=4 * election_timeout, **parts) as server,
@@ -66,7 +87,8 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
         nursery.start_soon(machine.activate_releases, server)
         nursery.start_soon(settings.join_cluster, server, parts["links"])
         writer = Writer(machine, settings.name, silence_timeout=2 * election_timeout)
-        barriers = _ReadBarriers(server)
+        server.publish_lease(machine.shared.set_lease)
+        barriers = _ReadBarriers(server, machine.shared)
         transactions, complete = OpenTransactions(), Event()
         session = partial(
             Session,
@@ -145,7 +167,7 @@ async def _allow_stale_reads(server: quorum.Server, redo_log: RedoLog, complete:
 async def _pass_barrier(server: quorum.Server) -> None:
     while True:
         with suppress(quorum.ProposalError):
-            await server.read_barrier()
+            await server.read_barrier(lease=True)
             return
         await trio.sleep(RETRY_SECONDS)
 
@@ -228,14 +250,18 @@ async def _send(writer: Writer, server: quorum.Server) -> None:
 class _ReadBarriers:
     """Lets all transactions that begin while a read barrier is under way share the next one."""
 
-    def __init__(self, server: quorum.Server) -> None:
+    def __init__(self, server: quorum.Server, shared: SharedPages) -> None:
         self._server, self._token = server, trio.lowlevel.current_trio_token()
         self._lock = Lock()
         self._next: Event | None = None
         self._requested = trio.Semaphore(0)
+        self._shared, self._already_passed = shared, Event()
+        self._already_passed.set()
 
     def request(self) -> Event:
-        """Return an event that is set after the next barrier. Any thread may call this."""
+        """Return an event that is set once the server has all earlier commits; in any thread."""
+        if self._shared.has_lease():
+            return self._already_passed
         with self._lock:
             if self._next is None:
                 self._next = Event()

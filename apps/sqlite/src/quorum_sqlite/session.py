@@ -16,6 +16,7 @@ from attrs import define, field
 
 from quorum_sqlite.pages import DAMAGED, SCHEMA_COOKIE, PageMap, View, with_new_schema_cookie
 from quorum_sqlite.protocol import (
+    NO_MAJORITY,
     PAGE,
     PAGES_MAX,
     REASON_BYTES_MAX,
@@ -56,7 +57,6 @@ _PAGE_COUNT: Final = slice(28, 32)
 _ROLLBACK_JOURNAL: Final = b"\1\1"
 
 
-_NO_MAJORITY: Final = "This server cannot reach a majority of the cluster."
 _INCOMPLETE: Final = (
     "This server may lack commits that this machine has had, because of a new disk or a power cut. "
     "It must reach a majority once. `quorum-sqlite export` saves what it has."
@@ -186,7 +186,7 @@ class Session:
             raise _Disconnected  # the connection tries again until the server is back
         self._is_stale = kind not in (Request.BEGIN_READ, Request.BEGIN_WRITE)
         if not self._is_stale:
-            self._wait(self._read_barrier(), lambda: _NO_MAJORITY)
+            self._wait(self._read_barrier(), lambda: NO_MAJORITY)
         if kind == Request.BEGIN_STALE_READ:
             self._wait(self._complete, lambda: _INCOMPLETE)
             self._machine.shared.allow_stale_reads()
@@ -257,7 +257,7 @@ class Session:
         if self._is_stale:
             self._upgrade_barrier = self._upgrade_barrier or self._read_barrier()
             if not self._upgrade_barrier.wait(WAITING_SECONDS):
-                return self._reply(WAITING, _NO_MAJORITY)
+                return self._reply(WAITING, NO_MAJORITY)
         self._check_newest(view)
         self._turn = self._turn or self._writer.request_turn(self._owner)
         if not self._turn.granted.wait(WAITING_SECONDS):

@@ -241,9 +241,7 @@ class _SharedFile:
 
     def view(self, last: int) -> View:
         """Return the state that ends with this frame."""
-        view = View(self._file, *self._states[last])
-        if self._at_seal is not None:
-            view.keep_all_of(self._at_seal)
+        view = View(self._file, *self._states[last], base=self._at_seal)
         if last < self.last:
             for number, frames in self._frames.items():
                 if frames[-1][0] > last and number < view.count:

@@ -24,7 +24,7 @@ from attrs import define, field
 
 from quorum_sqlite.machine import PageMachine, Step
 from quorum_sqlite.pages import DAMAGED, PageMap, View, differences
-from quorum_sqlite.protocol import PAGES_MAX, TurnLost
+from quorum_sqlite.protocol import NO_MAJORITY, PAGES_MAX, TurnLost
 
 PART_PAGES_MAX: Final = 128
 """A larger write is sent in several entries."""
@@ -121,8 +121,8 @@ class Writer:
         """Say why a writer has to wait. This takes no lock, which a large commit holds for long."""
         if (turn := self._turn) is not None:
             return f"Another transaction is writing, in {turn.owner} on this machine."
-        (server,) = self.machine.state.queue[:1] or [self._name]
-        return f"Another transaction is writing, at the server {server}."
+        (server,) = self.machine.state.queue[:1] or [None]
+        return f"Another transaction is writing, at the server {server}." if server else NO_MAJORITY
 
     def commit(self, turn: Turn, view: View, pages: PageMap, count: int) -> Commit:
         """Send the pages that a transaction has written on this view, and end its turn."""
