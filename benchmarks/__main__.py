@@ -18,7 +18,7 @@ BENCHMARKS = {
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
     "failover": "a killed leader under load; with --clients also a frozen or cut-off one",
     "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
-    "sqlite": "a replicated SQLite database: writes beside dqlite, scans beside a plain file",
+    "sqlite": "replicated SQLite: writes beside dqlite, a Django page beside a file and PostgreSQL",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",

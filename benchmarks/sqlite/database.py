@@ -1,11 +1,12 @@
-"""Compares quorumkit-sqlite with dqlite and with a plain file.
+"""Compares quorumkit-sqlite with dqlite, a plain file and PostgreSQL.
 
     python -m benchmarks sqlite
 
 Three durable servers run on loopback. Writers on the leader's machine insert rows with random keys
 of 32 bytes and values of 1 KiB, one in each transaction. Only successful writes count. dqlite is
 measured if `dqlite-benchmark` is installed (Debian: go-dqlite). The scan reads a table of 8 MB,
-which is larger than SQLite's cache, from the server's file and without a read barrier.
+which is larger than SQLite's cache, from the server's file. The Django page makes 28 queries, at a
+follower; see `django_page.py`. PostgreSQL is measured if it and psycopg2 are installed.
 
 The systems do not do the same work. A transaction of quorumkit-sqlite begins with a read barrier,
 and its SQL runs in another process than the server.
@@ -33,6 +34,7 @@ import trio
 
 import quorum_sqlite
 from benchmarks.show import finish, parser_for, spread
+from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
 from quorum.bench.cluster import free_ports
 from quorum.bench.show import numbers
@@ -61,23 +63,42 @@ def main(argv: list[str] | None = None) -> None:
         {"what": what, "callers": callers, "rate": statistics.median(runs), "rates": spread(runs)}
         for (what, callers), runs in rates.items()
     ]
-    note = "" if shutil.which(DQLITE) else f"Install {DQLITE} to compare."
+    peers = {DQLITE: shutil.which(DQLITE), "PostgreSQL and psycopg2": find_postgresql()}
+    note = " ".join(f"Install {name} to compare." for name, found in peers.items() if not found)
     finish("sqlite", rows, COLUMNS, options, note=note)
 
 
 def measure(counts: list[int], seconds: int) -> Iterator[tuple[str, int, float]]:
     """Yield each measurement once: its name, its number of callers, and its rate."""
     processes = partial(ProcessPoolExecutor, mp_context=multiprocessing.get_context("fork"))
-    with leader_of_cluster() as leader:
+    with leader_of_cluster() as leader, ExitStack() as stack:
         for callers in counts:
             yield "writes, threads", callers, writes(leader, ThreadPoolExecutor, callers, seconds)
             if callers > 1:
                 yield "writes, processes", callers, writes(leader, processes, callers, seconds)
-        yield "scans, replicated", 1, scans(f"file:{leader}?stale=1")
+        yield "scans, replicated", 1, scans(f"file:{leader}")
         yield "scans, plain file", 1, scans(f"file:{leader.with_name('plain')}")
+        for what, database in page_databases(leader, stack).items():
+            with processes(1) as pool:
+                rate = pool.submit(pages, database, seconds).result()
+            yield f"pages, {what}", 1, rate
     for callers in counts:
         if shutil.which(DQLITE):
             yield "writes, dqlite", callers, trio.run(dqlite, callers, seconds)
+
+
+def page_databases(leader: Path, stack: ExitStack) -> dict[str, dict[str, Any]]:
+    """Return Django's settings for each system. The stack ends what this starts."""
+    follower = leader.with_name(next(name for name in NAMES if name != leader.name))
+    plain = leader.with_name("plain-site")
+    sqlite = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {"timeout": START_SECONDS_MAX}}
+    databases = {
+        "replicated": {**sqlite, "NAME": follower},
+        "plain file": {**sqlite, "NAME": plain},
+    }
+    if programs := find_postgresql():
+        databases["PostgreSQL"] = stack.enter_context(postgresql(programs))
+    return databases
 
 
 def new_members() -> str:

@@ -46,6 +46,18 @@ def read(db: sqlite3.Connection) -> None:
     db.rollback()
 
 
+def read_slowly(db: sqlite3.Connection) -> None:
+    """Read the accounts one by one, while commits and checkpoints change their pages."""
+    began, total = time.monotonic(), 0
+    with suppress(sqlite3.OperationalError):
+        db.executescript("PRAGMA shrink_memory; BEGIN")
+        for (cents,) in db.execute("SELECT cents FROM accounts"):
+            total += cents
+            time.sleep(0.002)
+        report("read", total, *db.execute("SELECT count(*) FROM transfers").fetchone(), began)
+    db.rollback()
+
+
 def repeat(action) -> None:
     while True:
         with suppress(sqlite3.OperationalError):
@@ -58,5 +70,5 @@ def repeat(action) -> None:
 
 def main() -> None:
     report("sqlite", sqlite3.sqlite_version, 0, 0)
-    for action in (transfer, transfer, read):
+    for action in (transfer, transfer, read, read_slowly):
         Thread(target=repeat, args=(action,)).start()

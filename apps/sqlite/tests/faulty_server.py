@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import resource
 import sys
+import time
 from collections import defaultdict, deque
 from pathlib import Path
 from threading import Event
 
+from quorum.core import lease
 from quorum.storage.disk import _RealFile
-from quorum_sqlite import cli, pages, server, session
+from quorum_sqlite import cli, machine, pages, server, session, shared
 from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.writer import Writer
 
@@ -33,6 +35,23 @@ def patient_stop() -> None:
 
 def few_files() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (160, 160))
+
+
+def frequent_checkpoints() -> None:
+    patch(pages.PageFile, "RECENT_PAGES_MAX", 40)
+    patch(shared, "FRAMES_MAX", 300)
+
+
+def stalled_apply() -> None:
+    """While the file `stalled` is beside the directory, entries are stored but not applied."""
+    apply = PageMachine.apply
+
+    def wait_and_apply(self, entries):
+        while is_switched_on("stalled"):
+            time.sleep(0.01)
+        return apply(self, entries)
+
+    patch(PageMachine, "apply", wait_and_apply)
 
 
 def late_entries() -> None:
@@ -91,6 +110,7 @@ def full_disk() -> None:
         write_all(descriptor, data, offset)
 
     patch(pages, "write_all", fail)
+    patch(shared, "write_all", fail)
 
 
 # Broken rules, which the tests must detect.
@@ -110,6 +130,28 @@ def read_without_barrier() -> None:
     passed = Event()
     passed.set()
     patch(server._ReadBarriers, "request", lambda _: passed)
+
+
+def commit_without_holders() -> None:
+    patch(lease, "committable", lambda _, index: index)
+
+
+def commit_during_older_leases() -> None:
+    patch(lease, "await_older_leases", lambda _: None)
+
+
+def lease_never_withdrawn() -> None:
+    set_lease = shared.SharedPages.set_lease
+    patch(shared.SharedPages, "set_lease", lambda self, end: end > 0 and set_lease(self, end))
+
+
+def checkpoint_without_seal() -> None:
+    seal = shared.SharedPages.seal
+    patch(shared.SharedPages, "seal", lambda self: is_switched_on("no-seal") or seal(self))
+
+
+def start_without_seal() -> None:
+    patch(machine, "seal_leftover", lambda _: None)
 
 
 if __name__ == "__main__":

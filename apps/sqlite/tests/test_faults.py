@@ -429,7 +429,7 @@ def test_too_many_connections_are_refused(tmp_path, monkeypatch):
         for stream in crowd:
             stream.connect(SOCKET_NAME)
         with pytest.raises(sqlite3.OperationalError, match="locked"):
-            refused.execute("SELECT * FROM t")
+            refused.execute("INSERT INTO t VALUES (1)")  # a read may need no connection
         assert "too many connections" in reason(refused)
         db.execute("INSERT INTO t VALUES (zeroblob(3000000))")
         for stream in crowd:

@@ -10,7 +10,7 @@ from quorum_sqlite import writer as writer_module
 from quorum_sqlite.machine import PageMachine, Step
 from quorum_sqlite.pages import ZEROS, PageMap
 from quorum_sqlite.protocol import TurnLost
-from quorum_sqlite.writer import PART_PAGES_MAX, PROBES_MAX, Commit, Turn, Writer
+from quorum_sqlite.writer import KEEP_TURN_AFTER, PART_PAGES_MAX, PROBES_MAX, Commit, Turn, Writer
 
 
 class Pair:
@@ -132,3 +132,31 @@ def test_a_failed_commit_is_not_applied_in_a_later_turn_of_its_server(pair):
     pair.run(1, pair.ann, pair.bob)
     pair.deliver(late)
     assert (pair.ann.machine.state.queue, pair.ann.machine.state.count) == (["ann"], 0)
+
+
+def test_a_commit_gives_the_turn_back_unless_its_server_keeps_writing(pair):
+    """Another machine then needs one entry to get the turn, and a lone writer needs none."""
+    pair.ann.end_turn(pair.holder)
+    pair.bob.end_turn(pair.waiter)
+    queues = []
+    for writer in [pair.bob] * KEEP_TURN_AFTER + [pair.ann, pair.bob]:
+        turn = writer.request_turn("worker")
+        pair.run(2, pair.ann, pair.bob)
+        sent = commit(writer, turn)
+        pair.run(1, writer)
+        assert sent.is_committed
+        queues.append(list(writer.machine.state.queue))
+    assert queues == [[]] * (KEEP_TURN_AFTER - 1) + [["bob"], [], []]
+
+
+def test_a_late_copy_of_a_commit_does_not_end_the_next_turn(pair):
+    """A second transaction has begun to wait before the entry was sent again."""
+    pair.ann.end_turn(pair.holder)
+    pair.run(1, pair.ann)
+    commit(pair.bob, pair.waiter)
+    late, second = pair.bob.next_entry(), pair.bob.request_turn("second")
+    pair.run(1, pair.bob)
+    pair.deliver(late)
+    sent = commit(pair.bob, second)
+    pair.run(1, pair.bob)
+    assert sent.is_committed

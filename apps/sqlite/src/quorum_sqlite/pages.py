@@ -250,11 +250,13 @@ class View:
     """The database as one transaction sees it. Use it only under the lock of the machine.
 
     A view delays no commit: it keeps the old content of each page that is overwritten. Overlays are
-    the pages that its own connection has committed since, while a cursor stayed open. With a `base`,
-    the view begins with the pages of that older view, and not with the present ones.
+    the pages that its own connection has committed since, while a cursor stayed open. With a
+    `base`, the view begins with the pages of that older view, and not with the present ones.
     """
 
-    def __init__(self, file: PageFile, state_id: bytes, count: int, base: View | None = None) -> None:
+    def __init__(
+        self, file: PageFile, state_id: bytes, count: int, base: View | None = None
+    ) -> None:
         self.state_id, self.count = state_id, count
         self.count_in_file = count
         self._source: PageFile | View = base or file

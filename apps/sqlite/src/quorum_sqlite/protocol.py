@@ -25,8 +25,8 @@ REQUEST: Final = Struct("=IIQ")
 
 REPLY: Final = Struct("=iIIIQQQ")
 """SQLite's result code, the length of the reason, the number of pages in this reply, that of the
-database, and the tag of the transaction's state. The first reply of a transaction also has the ID of
-a shared file with that state, and the state's last frame; see `shared.py`."""
+database, and the tag of the transaction's state. The first reply of a transaction also has the ID
+of a shared file with that state, and the state's last frame; see `shared.py`."""
 
 WAITING: Final = -1
 """The code of a reply which says that the server is at work, and that another reply follows."""
@@ -56,7 +56,7 @@ class Request(IntEnum):
     BEGIN_SALVAGE = 9
     """Read whatever this server has, however old. Only `export` does that."""
     ATTACH = 10
-    """Continue a transaction that has begun without a request, on the state with this last frame."""
+    """Continue a transaction that has begun without a request, on the state of this frame."""
 
 
 class RequestFailed(Exception):

@@ -5,10 +5,10 @@ index that connections map into memory. A state is known by its last frame. A pa
 is read from the database file. The index also has the end of the server's read lease, until which a
 transaction may begin on the newest state without asking. The file is never synced or recovered.
 
-The server *seals* the file before any change that it does not append, such as a checkpoint. The next
-request creates a new one. A transaction that meets a seal or a damaged page, or begins to write,
-continues through the server, on the same state. Until then it *pins* the file with a shared `flock`.
-That only tells the server to keep the old pages, so a reader delays no writer.
+The server *seals* the file before any change that it does not append, such as a checkpoint. The
+next request creates a new one. A transaction that meets a seal or a damaged page, or begins to
+write, continues through the server, on the same state. Until then it *pins* the file with a shared
+`flock`. That only tells the server to keep the old pages, so a reader delays no writer.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def _map_index(descriptor: int) -> object:
 class SharedPages:
     """The present shared file of a server, and the sealed ones that transactions still pin.
 
-    The methods for the lease and for stale reads are thread-safe. All others need the machine's lock.
+    The methods for leases and stale reads are thread-safe. All others need the machine's lock.
     """
 
     def __init__(self) -> None:

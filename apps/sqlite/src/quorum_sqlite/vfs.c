@@ -380,6 +380,7 @@ static int database_unlock(sqlite3_file *file, int level) {
     if (level == SQLITE_LOCK_NONE && db->lock != level) {
         unpin(&db->shared);
         if (!db->is_local && is_connected(db) && !send_request(db, END, 0, NULL)) disconnect(db);
+        db->is_local = 0;
     }
     db->lock = level;
     return SQLITE_OK;

@@ -64,7 +64,7 @@ class Commit:
     """The changed pages, in the order in which they are sent."""
     count: int
     gives_turn_back: bool
-    """This never changes, or a late copy of the entry could end the turn of the next transaction."""
+    """This is fixed, or a late copy of the entry could end the turn of the next transaction."""
     id: bytes = field(factory=lambda: os.urandom(12))
     is_committed: bool = False
     ended: Event = field(factory=Event)
