@@ -16,7 +16,8 @@ import pytest
 from apps.sqlite.tests.cluster import NAMES, PATIENCE, ROOT, Cluster, reason, run_python, wait_until
 from apps.sqlite.tests.test_faults import Bank, freeze, kill, leader_of, partition, wipe
 from quorum.cli.app import main as quorum_command
-from quorum_sqlite.shared import INDEX_BYTES, SEALED_FILES_MAX, SHARED_NAME
+from quorum_sqlite.redo_log import BOOT_ID
+from quorum_sqlite.shared import SEALED_FILES_MAX, SHARED_NAME
 
 pytestmark = [
     pytest.mark.long,
@@ -216,12 +217,14 @@ def test_a_restarted_server_stops_the_readers_of_the_killed_one(single):
     assert versions(reader) == {1}
 
 
-@pytest.mark.parametrize("size", [0, 100, INDEX_BYTES])
+@pytest.mark.parametrize("size", [0, None], ids=["empty", "whole"])
 def test_a_shared_file_that_a_power_cut_has_left_is_not_used(single, size):
     """Its lease never ends, but is not of this boot's clock."""
+    local_reader(single).close()
     with kill(single, "ann"):
+        content = shared_file(single).read_bytes().replace(BOOT_ID.read_bytes()[:8], b"previous")
         shared_file(single).unlink()
-        shared_file(single).write_bytes((b"\xff" * 16).ljust(INDEX_BYTES, b"\0")[:size])
+        shared_file(single).write_bytes((b"\xff" * 8 + content[8:])[:size])
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             versions(single.connect("ann", timeout=0))
     assert versions(single.connect("ann")) == {0}
@@ -291,6 +294,7 @@ def test_a_process_with_another_clock_asks_the_server(single, offset):
 
 def test_a_process_that_cannot_open_the_shared_file_asks_the_server(single):
     """That is so for another user, who has been given only the socket."""
+    local_reader(single).close()
     shared_file(single).unlink()
     single.connect("ann").execute(UPDATE)
     assert versions(single.connect("ann")) == {1}
@@ -302,6 +306,7 @@ def test_without_leases_each_transaction_asks(tmp_path, monkeypatch):
         db = begin_locally(fill(cluster.connect("ann")), shared_file(cluster))
         with kill(cluster, "ann"):
             monkeypatch.setenv("QUORUM_RAFT_READ_LEASE", "0")
+        db.executescript(UPDATE)  # this waits for the new server
         assert not any(begins_locally(db, shared_file(cluster)) for _ in range(500))
 
 
