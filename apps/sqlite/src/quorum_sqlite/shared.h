@@ -64,7 +64,8 @@ static void describe_clock(char text[TEXT_BYTES]) {
 
 /* The server's side. */
 
-const uint32_t quorum_index_bytes = INDEX_BYTES, quorum_frames_max = FRAMES_MAX;
+int quorum_index_bytes(void) { return INDEX_BYTES; }
+int quorum_frames_max(void) { return FRAMES_MAX; }
 
 void quorum_initialize(Index *index, uint64_t id, const char *database) {
     index->id = id;

@@ -56,8 +56,8 @@ lease_time: Final = partial(
 # Python has no atomic operations, so the extension writes the index. These calls keep the GIL,
 # because getting it back would take far longer than they do.
 _LIBRARY: Final = PyDLL(str(LIBRARY))
-INDEX_BYTES: Final = c_uint32.in_dll(_LIBRARY, "quorum_index_bytes").value
-FRAMES_MAX = c_uint32.in_dll(_LIBRARY, "quorum_frames_max").value
+INDEX_BYTES: Final = int(_LIBRARY.quorum_index_bytes())
+FRAMES_MAX = int(_LIBRARY.quorum_frames_max())
 
 
 def _index_function(name: str, *arguments: Any) -> Any:
