@@ -83,13 +83,13 @@ def pages(database: dict[str, Any], seconds: float) -> float:
 def create_site() -> None:
     """Define the models and the view, and fill the tables."""
 
-    class Customer(models.Model):
+    class Customer(models.Model):  # type: ignore[misc]  # Django has no types
         name, notes = models.TextField(), models.TextField()
 
         class Meta:
             app_label = "shop"
 
-    class Order(models.Model):
+    class Order(models.Model):  # type: ignore[misc]  # Django has no types
         customer = models.ForeignKey(Customer, models.CASCADE)
 
         class Meta:

@@ -46,6 +46,10 @@ REPAIR_SECONDS_MAX = 5.0
 WAITING_SECONDS: Final = 0.25
 """A waiting connection gets a sign of life this often. If it has given up, that ends its wait."""
 
+CURRENT_SECONDS: Final = 1.0
+"""So long after a lease, a writer asks for the turn while its barrier is under way. Later it waits
+for the barrier first, because a server that is far behind would hold up all writers."""
+
 SCAN_PAGES_MIN: Final = 8
 """After a reply with so many consecutive pages, the server reads ahead."""
 
@@ -185,13 +189,16 @@ class Session:
         if self._transactions.is_stopping:
             raise _Disconnected  # the connection tries again until the server is back
         self._is_stale = kind not in (Request.BEGIN_READ, Request.BEGIN_WRITE)
+        is_current = self._machine.shared.seconds_since_lease() < CURRENT_SECONDS
+        if kind == Request.BEGIN_WRITE and is_current:
+            self._turn = self._writer.request_turn(self._owner)
         if not self._is_stale:
             self._wait(self._read_barrier(), lambda: NO_MAJORITY)
         if kind == Request.BEGIN_STALE_READ:
             self._wait(self._complete, lambda: _INCOMPLETE)
             self._machine.shared.allow_stale_reads()
         if kind == Request.BEGIN_WRITE:
-            self._turn = self._writer.request_turn(self._owner)
+            self._turn = self._turn or self._writer.request_turn(self._owner)
             self._wait(self._turn.granted, self._writer.describe_holder)
         with self._machine.lock:
             view = self._machine.view()

@@ -107,19 +107,23 @@ class SharedPages:
     def __init__(self) -> None:
         self._present: _SharedFile | None = None
         self._sealed: list[_SharedFile] = []
-        self._retry_at = self._lease_end = self._stale_end = 0.0
+        self._retry_at = self._lease_end = self._last_lease_end = self._stale_end = 0.0
         self._times_lock = Lock()
         """The event loop sets the lease, and cannot wait for the machine's lock."""
 
     def set_lease(self, end: float) -> None:
         """Let transactions begin without a request until this `lease_time`, and no longer."""
         if (end := max(0.0, end)) != self._lease_end:
-            self._lease_end = end
+            self._lease_end, self._last_lease_end = end, end or self._last_lease_end
             self._write_times()
 
     def has_lease(self) -> bool:
         """Return whether the machine is known to have all commits of the cluster."""
         return self._lease_end > lease_time()
+
+    def seconds_since_lease(self) -> float:
+        """Return the time since the end of the last lease, which limits how far behind this is."""
+        return lease_time() - self._last_lease_end
 
     def allow_stale_reads(self) -> None:
         """Let transactions with `stale=1` begin without a request for a while."""
