@@ -37,7 +37,7 @@ def run_sanitized(top: Path, file: str, selection: str, fault=("", "")) -> tuple
     source = package / "vfs.c"
     source.write_text(source.read_text().replace(*fault))
     options = "-g -O1 -shared -fPIC -pthread -fsanitize=address,undefined -fno-sanitize-recover=all"
-    build = ["gcc", *options.split(), "-o", package / LIBRARY.name, source, "-ldl"]
+    build = ["gcc", *options.split(), "-o", str(package / LIBRARY.name), str(source), "-ldl"]
     subprocess.run(build, check=True)
     variables = os.environ | {
         "PYTHONPATH": str(top),

@@ -121,7 +121,7 @@ class Writer:
         """Say why a writer has to wait. This takes no lock, which a large commit holds for long."""
         if (turn := self._turn) is not None:
             return f"Another transaction is writing, in {turn.owner} on this machine."
-        (server,) = self.machine.state.queue[:1] or [None]
+        (server,) = self.machine.state.queue[:1] or [""]
         return f"Another transaction is writing, at the server {server}." if server else NO_MAJORITY
 
     def commit(self, turn: Turn, view: View, pages: PageMap, count: int) -> Commit:
