@@ -70,7 +70,7 @@ class LeaseClock(trio.abc.Clock):
 async def open_database(settings: Settings, database: Path | None) -> AsyncIterator[quorum.Server]:
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
     assert isinstance(trio.lowlevel.current_clock(), LeaseClock), "leases need this clock"
-    _check_directory(settings.directory)
+    check_directory(settings.directory)
     await settings.check_protection()
     if database is not None:
         _prepare_name(database, settings.directory)
@@ -121,7 +121,7 @@ async def _finish_transactions(machine: PagesAndSchedules, transactions: OpenTra
             await trio.sleep(RETRY_SECONDS)
 
 
-def _check_directory(directory: Path) -> None:
+def check_directory(directory: Path) -> None:
     """Refuse a database of another kind, before anything in it is changed."""
     if directory.is_file():
         raise quorum.ConfigError(
