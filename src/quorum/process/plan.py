@@ -16,6 +16,7 @@ from traceback import walk_stack
 from types import FunctionType
 from typing import Any, TypeAlias, cast
 
+import trio
 from attrs import frozen
 
 from quorum.errors import ConfigError
@@ -41,6 +42,8 @@ class Plan:
     directory: Path
     working_directory: Path
     log_level: int
+    clock: trio.abc.Clock | None = None
+    """The clock of the server's event loop; by default that of trio."""
 
     def load(self) -> OpenServer:
         """Import the server's code, and adopt the settings that can change what a command does."""

@@ -43,7 +43,8 @@ def main(starter: int, listener: int, lock: int) -> NoReturn:
     try:
         plan = trio.run(link.receive)
         if isinstance(plan, Plan):
-            trio.run(_run, plan, _load(plan), link, socket.socket(fileno=listener), lock)
+            arguments = plan, _load(plan), link, socket.socket(fileno=listener), lock
+            trio.run(_run, *arguments, clock=plan.clock)
     except NoProcess as error:
         os.close(lock)
         trio.run(link.send, error)

@@ -73,7 +73,8 @@ def with_new_schema_cookie(first_page: bytes, seed: bytes) -> bytes:
     return patched(first_page, [(SCHEMA_COOKIE.start, cookie.to_bytes(4))])
 
 
-def _write_all(descriptor: int, data: bytes, offset: int) -> None:
+def write_all(descriptor: int, data: bytes, offset: int) -> None:
+    """Write all of the data at this offset, or raise `OSError`."""
     while data:  # on a full disk the first write is short, and the second one raises the error
         count = os.pwrite(descriptor, data, offset)
         data, offset = data[count:], offset + count
@@ -118,7 +119,7 @@ class PageMap:
             with tempfile.TemporaryFile(dir=self._directory) as file:
                 self._descriptor = os.dup(file.fileno())
             finalize(self, os.close, self._descriptor)
-        _write_all(self._descriptor, page + _checksum(number, page), place)
+        write_all(self._descriptor, page + _checksum(number, page), place)
         self._pages[number] = place
 
 
@@ -234,8 +235,8 @@ class PageFile:
     def write(self, pages: Iterable[tuple[int, bytes]], count: int) -> None:
         """Write pages with their checksums, cut the files to `count` pages, and sync them."""
         for number, page in pages:
-            _write_all(self._pages, page, number * PAGE)
-            _write_all(self._checksums, _checksum(number, page), number * _CHECKSUM.size)
+            write_all(self._pages, page, number * PAGE)
+            write_all(self._checksums, _checksum(number, page), number * _CHECKSUM.size)
         for descriptor, size in ((self._pages, PAGE), (self._checksums, _CHECKSUM.size)):
             os.ftruncate(descriptor, count * size)
             sync_file(descriptor)
@@ -249,17 +250,21 @@ class View:
     """The database as one transaction sees it. Use it only under the lock of the machine.
 
     A view delays no commit: it keeps the old content of each page that is overwritten. Overlays are
-    the pages that its own connection has committed since, while a cursor stayed open.
+    the pages that its own connection has committed since, while a cursor stayed open. With a
+    `base`, the view begins with the pages of that older view, and not with the present ones.
     """
 
-    def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:
+    def __init__(
+        self, file: PageFile, state_id: bytes, count: int, base: View | None = None
+    ) -> None:
         self.state_id, self.count = state_id, count
         self.count_in_file = count
-        self._file = file
+        self._source: PageFile | View = base or file
         self._kept = PageMap(file.path.parent)
         self._overlays: list[PageMap] = []
         self._ahead: dict[range, list[bytes]] = {}
-        file.views.add(self)
+        if base is None:
+            file.views.add(self)
 
     def reads_from_file(self, number: int) -> bool:
         """Return whether this view would notice a change of this page in the file."""
@@ -287,7 +292,7 @@ class View:
                 return overlay[number]
         if number in self._kept:
             return self._kept[number]
-        return self._file.read(number) if number < self.count_in_file else ZEROS
+        return self._source.read(number) if number < self.count_in_file else ZEROS
 
     def read_ahead(self, numbers: range) -> None:
         """Read the pages now that the next call of `read_many` will probably ask for."""
@@ -299,5 +304,5 @@ class View:
             return self._ahead.pop(numbers)
         if self._overlays or numbers.stop > self.count_in_file:
             return [self.read(number) for number in numbers]
-        kept, pages = self._kept, zip(numbers, self._file.read_many(numbers), strict=True)
+        kept, pages = self._kept, zip(numbers, self._source.read_many(numbers), strict=True)
         return [kept[number] if number in kept else page for number, page in pages]  # noqa: SIM401 - not a dict

@@ -12,12 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from attrs import evolve
+
 from quorum import QuorumError
 from quorum.monitoring import serve_monitoring
 from quorum.process.plan import NoProcess, make_plan
 from quorum.process.worker import Worker
 from quorum.settings import Settings, load_settings
-from quorum_sqlite.server import check_directory, open_database
+from quorum_sqlite.server import LeaseClock, check_directory, open_database
 from quorumkit.addresses import Address, parse_address
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_threads import open_facade
@@ -51,7 +53,7 @@ async def _keep_server(
         check_directory(settings.directory)
         details = database, None if http is None else parse_address(http)
         plan = make_plan(partial(open_monitored, settings, *details), settings, details)
-        worker = Worker(settings, plan)
+        worker = Worker(settings, evolve(plan, clock=LeaseClock()))
         async with background_tasks() as nursery:
             nursery.start_soon(worker.run)
             await worker.may_begin.wait()
