@@ -407,7 +407,7 @@ def require_trio(package: str) -> None:
         )
 
 
-def require_real_threads() -> None:
+def require_real_threads(alternative: str = "reach a catalog agent through its HTTP API") -> None:
     """Raise `RuntimeError` if gevent or eventlet has replaced the modules that trio runs on."""
     for library, module, is_patched, parts in (
         ("gevent", "gevent.monkey", "is_module_patched", ("select", "socket", "threading")),
@@ -416,6 +416,5 @@ def require_real_threads() -> None:
         if module in sys.modules and any(map(getattr(sys.modules[module], is_patched), parts)):
             raise RuntimeError(
                 f"{library} has patched this process, and trio cannot run in it. Use real threads, "
-                f"such as gunicorn's `--worker-class gthread`, or reach a catalog agent through "
-                f"its HTTP API"
+                f"such as gunicorn's `--worker-class gthread`, or {alternative}"
             )

@@ -4,6 +4,8 @@ import sys
 
 import pytest
 
+from catalog import AgentConfig
+from catalog.blocking import open_catalog
 from quorum import blocking
 from quorum.batteries import Counter
 from quorumkit.system import DEFAULT_SWITCH_SECONDS, SWITCH_SECONDS
@@ -22,6 +24,13 @@ def test_the_interval_is_short_until_the_last_server_has_ended(tmp_path):
     first = blocking.serve(Counter(), directory=tmp_path / "a").open()
     with blocking.serve(Counter(), directory=tmp_path / "b"):
         first.close()
+        assert sys.getswitchinterval() == pytest.approx(SWITCH_SECONDS)
+    assert sys.getswitchinterval() == pytest.approx(DEFAULT_SWITCH_SECONDS)
+
+
+def test_the_server_of_a_registry_shortens_the_interval_too():
+    """It runs in a thread, like that of a class."""
+    with open_catalog(AgentConfig.dev(bind="127.0.0.1:0")):
         assert sys.getswitchinterval() == pytest.approx(SWITCH_SECONDS)
     assert sys.getswitchinterval() == pytest.approx(DEFAULT_SWITCH_SECONDS)
 

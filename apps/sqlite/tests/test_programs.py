@@ -7,6 +7,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import ExitStack, closing
+from types import SimpleNamespace
 
 import httpx
 import psutil
@@ -64,6 +65,17 @@ def test_a_server_that_cannot_start_says_why(tmp_path):
         opening = quorum_sqlite.serve(directory=tmp_path, **settings)
         with pytest.raises(ChildProcessError, match=reason), opening:
             pytest.fail("the block has begun")
+
+
+def test_under_gevent_the_error_names_the_command_that_works(tmp_path, monkeypatch):
+    """Only `serve` needs trio in the application's process."""
+    monkey = SimpleNamespace(is_module_patched=lambda _: True)
+    monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
+    with (
+        pytest.raises(RuntimeError, match=r"gevent.*run `quorum-sqlite serve`"),
+        quorum_sqlite.serve(directory=tmp_path),
+    ):
+        pytest.fail("the block has begun")
 
 
 @pytest.mark.parametrize("is_marked", [True, False])

@@ -6,6 +6,7 @@ cluster as clients, so a program behaves in the same way in each of them.
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -21,7 +22,7 @@ from quorum.objects.running import serving
 from quorum.process.plan import NoProcess, Plan, make_plan
 from quorum.process.worker import Worker
 from quorum.remote.client import TIMEOUT, Client, S, connect
-from quorum.replica.description import describe
+from quorum.replica.description import Description, describe, differences
 from quorum.replica.serve import exit_after_failure, serve_with
 from quorum.settings import Settings, load_settings
 from quorumkit.addresses import WILDCARDS, format_address, parse_address
@@ -132,24 +133,24 @@ def _plan(machine: Replicated[Any], settings: Settings) -> Plan | NoProcess:
     description = describe(machine)
     open_server = partial(_serve_if_equal, machine.state, settings, description)
     try:
-        return make_plan(open_server, settings, description)
+        return make_plan(open_server, settings, (description, sorted(os.environ.items())))
     except NoProcess as reason:
         return reason
 
 
 def _serve_if_equal(
-    state: object, settings: Settings, expected: dict[str, object]
+    state: object, settings: Settings, expected: Description
 ) -> AbstractAsyncContextManager[object]:
     """Open the server in its new process, unless that would compute other results."""
     try:
         found = describe(Replicated(state))
     except Exception as error:
         raise NoProcess(f"a new process cannot use its class: {error}") from error
-    for subject in expected | found:
-        if found.get(subject) != expected.get(subject):
-            raise NoProcess(
-                f"{subject} differs in a new process, which only imports the module of the class"
-            )
+    if subject := next(differences(expected, found), None):
+        raise NoProcess(
+            f"{subject} differs in a new process, which only imports the module of the class. If "
+            f"the class does not need it, move it to a module that the class does not import"
+        )
     return serve_with(state, settings)
 
 

@@ -31,7 +31,7 @@ import logging, os, time, types
 from dataclasses import dataclass
 from quorum import command
 
-STEP, RATES, config, STARTED = 1, {"tax": 1}, types.SimpleNamespace(factor=1), time.time()
+STEP, RATES, config = 1, {"tax": 1}, types.SimpleNamespace(factor=1)
 log = logging.getLogger("shop")
 
 def step():
@@ -235,6 +235,68 @@ def test_a_change_after_the_import_keeps_the_server_in_the_worker(shop, settings
         assert (client.do(shop.Shop.add), client.read(shop.Shop.pid)) == (5, os.getpid())
     (warning,) = logged(caplog, "server_in_worker")
     assert "differs in a new process" in warning
+
+
+HELPERS = """
+import functools
+FEE = 1
+class Prices:
+    def __init__(self):
+        self._rates, self.itself = [[[[[1]]]]], self
+    def rate(self):
+        return self._rates[0][0][0][0][0]
+prices = Prices()
+@functools.lru_cache
+def fee():
+    return globals()["FEE"] * prices.rate()
+"""
+
+
+@pytest.mark.parametrize("change", ["", "FEE = 5", "prices._rates[0][0][0][0][0] = 5"])
+def test_a_change_behind_a_cache_or_an_object_is_noticed(shop, settings, tmp_path, change):
+    """It does not matter how a command reaches the variable."""
+    (tmp_path / "a_helper.py").write_text(HELPERS)
+    (tmp_path / "a_shop.py").write_text(SHOP + "from a_helper import fee as step")
+    importlib.invalidate_caches()
+    importlib.reload(shop)
+    try:
+        exec(change, vars(sys.modules["a_helper"]))
+        with blocking.serve_and_connect(shop.Shop(), **settings) as client:
+            assert client.do(shop.Shop.add) == (5 if change else 1)
+            assert (client.read(shop.Shop.pid) == os.getpid()) == bool(change)
+    finally:
+        del sys.modules["a_helper"]
+
+
+FRAMEWORKS = """
+import decimal, enum, pathlib, re, threading, typing, fastapi, pydantic
+from django.conf import settings
+Color = enum.Flag("Color", "RED BLUE")
+class Order(pydantic.BaseModel):
+    price: decimal.Decimal = decimal.Decimal(1)
+USUAL = Order(), re.compile("a"), threading.Lock(), set("abcdef"), pathlib.Path(), typing.Any
+app = fastapi.FastAPI()
+@app.post("/")
+def post(order: Order, factor: int = fastapi.Depends(step)): ...
+"""
+
+
+@pytest.mark.parametrize("fee", [1, 5])
+def test_the_use_of_frameworks_is_no_change_but_a_new_setting_is(settings, tmp_path, fee):
+    """Django completes `DATABASES`, and the others fill caches."""
+    (tmp_path / "a_shop.py").write_text(SHOP + FRAMEWORKS)
+    (tmp_path / "a_site.py").write_text("SECRET_KEY, FEE, DATABASES = 'x', 1, {}")
+    code = f"""
+import os; os.environ["DJANGO_SETTINGS_MODULE"] = "a_site"
+import django.db, quorum.blocking
+from a_shop import *
+django.setup(), django.db.connections.all(), app.openapi(), Color.RED | Color.BLUE
+settings.FEE = {fee}
+with quorum.blocking.serve_and_connect(Shop(), **{settings}) as client:
+    print(client.read(Shop.pid) == os.getpid())
+"""
+    with python(tmp_path, "-c", code, stdout=subprocess.PIPE) as worker:
+        assert worker.communicate(timeout=PATIENCE)[0].strip() == str(fee != 1)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from quorumkit.addresses import Address, parse_address
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_threads import open_facade
 from quorumkit.nursery import background_tasks
+from quorumkit.system import require_real_threads
 
 
 @asynccontextmanager
@@ -41,6 +42,7 @@ def as_worker(
     given: dict[str, Any], database: Path | None, http: str | None
 ) -> AbstractContextManager[object]:
     """Keep the server's process running during a block; see `quorum_sqlite.serve`."""
+    require_real_threads("run `quorum-sqlite serve` beside this program, in place of this call")
     return open_facade(_keep_server(given, database, http), Facade, ChildProcessError)
 
 
