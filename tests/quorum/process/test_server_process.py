@@ -94,6 +94,7 @@ def logged(caplog, event):
 def python(folder, *arguments, **streams):
     """Run Python in a process group of its own, and leave nothing of that behind."""
     options = {"cwd": folder, "text": True, "start_new_session": True, **streams}
+    options.setdefault("env", os.environ)  # without `LINES`, which pytest's `readline` exports
     with subprocess.Popen([sys.executable, "-u", *arguments], **options) as process:
         try:
             yield process
