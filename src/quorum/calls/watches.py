@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from contextlib import suppress
 from contextvars import Context
+from operator import eq
 from threading import current_thread, main_thread
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +25,7 @@ from quorum.calls.queries import Query, QueryRunner
 from quorum.core.messages import Index
 from quorum.errors import QuorumError
 from quorum.objects.key_lookups import is_key_lookup, never_changes
+from quorum.objects.large_results import is_large
 from quorum.objects.replicated_object import part_of
 from quorum.remote.protocol import digest
 from quorum.trio.server import loop_of
@@ -83,14 +85,34 @@ class _SharedWatch:
     other_changes: int | None = None
     """If that object is mutable: `Replicated.changes_outside` at the last run."""
 
+    async def compare_in_thread(self, update: Update) -> Update:
+        """Compare a large copy with the earlier ones, and return the update to `publish`.
+
+        Each earlier fingerprint is replaced with the update's own or with `_UNKNOWN`, so that
+        comparing it again in the event loop takes no time.
+        """
+        last = self.last
+        if await trio.to_thread.run_sync(eq, last.fingerprint, update.fingerprint):
+            update = last._replace(applied=update.applied)  # the callers have this very object
+        is_equal = {id(last.fingerprint): update.fingerprint is last.fingerprint}
+        for caller, seen in [(each, each.seen) for each in self.callers]:
+            if id(seen) not in is_equal:
+                is_equal[id(seen)] = await trio.to_thread.run_sync(eq, seen, update.fingerprint)
+            if is_equal[id(seen)]:
+                caller.seen = update.fingerprint
+            elif update.applied >= caller.index_min:
+                caller.seen = _UNKNOWN
+        self.last = _NO_RESULT
+        return update
+
     def publish(self, update: Update) -> None:
         """Keep a result, and wake the callers that have another one."""
         if update.fingerprint != self.last.fingerprint:
             self.new_callers = dict(self.callers)
         for caller in list(self.new_callers):
             self.offer(caller, update)
-        is_large = self.query.encode is not None and len(update.answer) > KEPT_BYTES_MAX
-        self.last = update._replace(answer=_UNKNOWN) if is_large else update
+        is_kept = self.query.encode is None or len(update.answer) <= KEPT_BYTES_MAX
+        self.last = update if is_kept else update._replace(answer=_UNKNOWN)
 
     def offer(self, caller: _Caller, update: Update) -> None:
         """Wake a new caller if this result is news, and is not older than the caller's own."""
@@ -233,7 +255,10 @@ class _Group:
         query, index = watch.query, self._server.applied_index
         watch.stored = _UNKNOWN
         answer = await self._runner.answer(query)
-        watch.publish(Update(index, answer, digest(answer) if query.encode else [answer]))
+        update = Update(index, answer, digest(answer) if query.encode else [answer])
+        if query.encode is None and is_large(answer):
+            update = await watch.compare_in_thread(update)
+        watch.publish(update)
         if self._is_lookup and index == self._server.applied_index:
             watch.stored = query.run(self._machine.state)
             changes = self._machine.changes_outside(self._path)

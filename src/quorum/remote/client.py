@@ -359,15 +359,21 @@ class RemoteWatch(Generic[R]):
         """True if the last request was answered. If not, the last result may be out of date."""
         return self._view.is_connected
 
-    def _next_call(self) -> RemoteCall[R]:
-        """Return the call for the next result. After a recovery, that is the current one."""
+    @contextmanager
+    def _next_call(self) -> Iterator[RemoteCall[R]]:
+        """Yield the call for the next result. After a recovery, that is the current one."""
         seen = self._seen if self._seen_in == self._view.cluster_id else b""
-        return RemoteCall(WATCH, (self._data, seen), self._take, self._view)
+        call = RemoteCall(WATCH, (self._data, seen), self._query.client_result, self._view)
+        try:
+            yield call
+        except Exception:  # an answer that cannot be decoded is reported only once
+            self._advance(call)
+            raise
+        self._advance(call)
 
-    def _take(self, answer: bytes) -> R:
-        self._seen, self._seen_in = protocol.digest(answer), self._view.cluster_id
-        result: R = self._query.client_result(answer)
-        return result
+    def _advance(self, call: RemoteCall[R]) -> None:
+        if call.answer is not None:
+            self._seen, self._seen_in = protocol.digest(call.answer), self._view.cluster_id
 
 
 class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
@@ -375,8 +381,8 @@ class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
 
     async def __anext__(self) -> R:
         while True:
-            with _resuming():
-                result: R = await self._run(self._next_call())
+            with _resuming(), self._next_call() as call:
+                result: R = await self._run(call)
                 return result
 
 
@@ -385,8 +391,8 @@ class BlockingWatch(RemoteWatch[R], Iterator[R]):
 
     def __next__(self) -> R:
         while True:
-            with _resuming():
-                result: R = self._run(self._next_call())
+            with _resuming(), self._next_call() as call:
+                result: R = self._run(call)
                 return result
 
 

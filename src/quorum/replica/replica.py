@@ -309,7 +309,7 @@ class Watch(Generic[R]):
                 if last is None:
                     await self._server.wait_applied(0)
                 elif new := await session.watches.wait(
-                    self._key, query, [last.answer], last.applied
+                    self._key, query, last.fingerprint, last.applied
                 ):
                     return new
             index = self._server.applied_index

@@ -21,6 +21,7 @@ from quorum.machine.state_machine import error_of
 from quorum.objects import commands, large_results
 from quorum.objects.failures import details_for_client, failure_of
 from tests.quorum.calls.test_slow_calls import CONFIG, parts
+from tests.quorum.calls.test_watches import Watchers
 from tests.quorum.disk_cluster import until
 
 
@@ -40,6 +41,10 @@ class Shop:
     @command
     def add(self, count: int, country: str = "DE") -> None:
         self.orders += [Order(Decimal(tax_rate_of(country))) for _ in range(count)]
+
+    @command
+    def refund_last(self) -> None:
+        self.orders[-1].total = Decimal(0)
 
     def listing(self) -> list[Order]:
         return self.orders
@@ -122,6 +127,56 @@ def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
         assert shop.read(Shop.listing) == shop.peek(Shop.listing) == ORDERS
         assert next(shop.watch(Shop.listing)) == ORDERS
     assert set(in_loop) == {False}
+
+
+async def test_watches_of_a_replica_compare_large_results_outside_the_loop(monkeypatch):
+    """In the loop, the comparisons for all watchers would add up to one long pause."""
+    in_loop = []
+
+    def note_comparison(order, other):
+        in_loop.append(trio.lowlevel.in_trio_run())
+        return order.total == other.total
+
+    monkeypatch.setattr(Order, "__eq__", note_comparison)
+    async with quorum.open_replica("a", Shop(), **parts()[1]) as shop, trio.open_nursery() as tasks:
+        await shop.do(Shop.add, 50)
+        watchers = Watchers(shop, tasks)
+        seen = [watchers.follow(shop.watch(Shop.listing)) for _ in range(3)]
+        await until(watchers.are_idle)
+        in_loop.clear()  # a watcher that joins late compares its first result by itself
+        await shop.do(Shop.add, 0)
+        await until(lambda: in_loop)
+        await shop.do(Shop.refund_last)
+        await until(lambda: all(each[-1][-1].total == 0 for each in seen))
+        tasks.cancel_scope.cancel()
+    assert [len(each) for each in seen] == [2, 2, 2]
+    assert set(in_loop) == {False}
+
+
+def test_an_asyncio_client_decodes_a_large_result_outside_its_loop(monkeypatch):
+    """A watcher that is cancelled meanwhile gets that result at its next call."""
+    decode = commands.CommandMethod.client_result
+    began, may_end = threading.Event(), threading.Event()
+
+    def decode_slowly(*arguments):
+        began.set()
+        assert may_end.wait(20)
+        return decode(*arguments)
+
+    async def cancel_and_resume():
+        async with aio.connect(address) as shop:
+            watch = shop.watch(Shop.listing)
+            first = asyncio.ensure_future(anext(watch))
+            await asyncio.to_thread(began.wait, 20)
+            assert first.cancel()
+            may_end.set()
+            assert await asyncio.wait_for(anext(watch), 20) == ORDERS
+
+    monkeypatch.setattr(commands.CommandMethod, "client_result", decode_slowly)
+    address, options = parts()
+    with blocking.open_replica("a", Shop(), **options) as replica:
+        replica.do(Shop.add, 50)
+        asyncio.run(cancel_and_resume())
 
 
 def test_a_slow_query_of_a_client_never_runs_in_the_loop(monkeypatch):

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from quorum.calls.batches import BATCH_CALLS_MAX
+from quorum.objects.large_results import is_large_answer
 from quorum.remote.core.choice import FAULTS, Dial
 from quorum.remote.core.client import ClientCore
 from quorum.remote.core.connection import ClientConnection
@@ -95,6 +96,8 @@ class AsyncioDriver(ClientDriver):
             self._core.cancel(call)
             self._advance()
             raise
+        if is_large_answer(call.answer) and not call.writes:  # the loop may have leases to renew
+            return await asyncio.to_thread(call.result)
         return call.result()
 
     def close(self) -> None:
