@@ -128,6 +128,22 @@ def test_a_reader_continues_through_the_server_on_the_same_state(single, change)
             reader.execute(UPDATE)
 
 
+@pytest.mark.parametrize("then", ["", CHECKPOINT], ids=["shared", "sealed"])
+def test_readers_keep_their_states_while_the_database_shrinks_and_grows(single, then):
+    """The same page numbers get other content. Commits without changes come in between."""
+    db, readers = single.connect("ann"), []
+    db.executescript("DELETE FROM filler; VACUUM")
+    for version in range(1, 4):
+        grow = f"INSERT INTO t SELECT {version}, randomblob(3000) FROM t, t AS other"
+        for change in ("DELETE FROM t WHERE rowid > 3; VACUUM", grow):
+            readers.append((local_reader(single), db.serialize()))
+            db.executescript(f"BEGIN IMMEDIATE; COMMIT; {UPDATE} WHERE 0; {change}")
+    db.executescript(then)
+    for reader, content in readers:
+        with reader:
+            assert reader.serialize() == content
+
+
 def test_a_reader_can_begin_to_write(single):
     """It reads its own pages, also those that no longer fit into SQLite's cache."""
     with local_reader(single) as db:
@@ -190,6 +206,39 @@ def test_a_forked_child_leaves_the_pin_of_its_parent_alone(single):
         "else: db.rollback(); assert versions(db) == {0}"
     )
     run_python(code, single.path("ann"), shared_file(single))
+
+
+FEW_FILES = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))\n"
+
+
+def test_a_process_has_room_for_as_many_connections_as_with_a_plain_file(single):
+    """In WAL mode each of those needs two files. With four each, only 31 would fit."""
+    code = (
+        "crowd = []\n"
+        "for version in range(1, 65):\n"
+        "    crowd.append(sqlite3.connect(sys.argv[1], timeout=20, isolation_level=None))\n"
+        f"    crowd[-1].execute({UPDATE!r})\n"
+        "    assert versions(crowd[0]) == versions(crowd[-1]) == {version}\n"
+        "for other in crowd[:-1]: other.close()\n"
+        "begin_locally(crowd[-1], file)"
+    )
+    run_python(PROGRAM + FEW_FILES + code, single.path("ann"), shared_file(single))
+
+
+@pytest.mark.parametrize("before", ["", UPDATE], ids=["new", "connected"])
+def test_a_process_without_free_files_is_told_so(single, before):
+    """The reason does not blame the server or the database, and the connection works afterwards."""
+    code = (
+        f"import pytest; db.execute({before!r}); db.execute('PRAGMA busy_timeout = 5000')\n"
+        "files = []\n"
+        "with pytest.raises(OSError):\n"
+        "    while True: files.append(open(os.devnull))\n"
+        f"with pytest.raises(sqlite3.OperationalError): db.execute({UPDATE!r})\n"
+        "print(db.execute('PRAGMA quorum_error').fetchone())\n"
+        f"files.clear(); db.execute({UPDATE!r})"
+    )
+    output = run_python(PROGRAM + FEW_FILES + code, single.path("ann"), shared_file(single))
+    assert "ulimit -n" in output
 
 
 def test_a_stopping_server_waits_for_a_reader_that_has_not_asked(tmp_path):
@@ -275,6 +324,20 @@ def test_readers_live_through_a_restore(single, tmp_path, query):
         assert versions(reader) == {1}
     assert versions(reader) == {0}
     begin_locally(reader, shared_file(single)).close()
+
+
+def test_leases_return_after_a_recovery(tmp_path):
+    """The connection stays open, but its transaction from before the recovery fails."""
+    with Cluster(tmp_path, ("ann",)) as cluster:
+        db = fill(cluster.connect("ann"))
+        with local_reader(cluster) as reader:
+            with kill(cluster, "ann"):
+                recover = ["recover", str(cluster.directory("ann")), "--members=ann", "--yes"]
+                assert quorum_command(recover) == 0
+            db.execute(UPDATE)
+            with pytest.raises(sqlite3.OperationalError, match="disk I/O"):
+                versions(reader)
+        assert versions(begin_locally(reader, shared_file(cluster))) == {1}
 
 
 # No read is stale.

@@ -144,13 +144,20 @@ static void open_shared_in(Shared *shared, int folder) {
     if (shared->database < 0 || shared->checksums < 0) close_shared(shared);
 }
 
+/* The three files only make reads faster, so they leave half of the process's limit to sockets and
+ * to the application. A new descriptor has the lowest free number, so all below it are in use. */
+static int has_files_to_spare(int new_descriptor) {
+    struct rlimit limit;
+    return !getrlimit(RLIMIT_NOFILE, &limit) && (rlim_t)new_descriptor < limit.rlim_cur / 2;
+}
+
 /* All three files come from the same folder, even if a restore replaces that meanwhile. */
 static void open_shared(Shared *shared, const char *database) {
     char directory[2 * PATH_BYTES];
     if (!zlib_crc32 || !find_directory(database, directory)) return;
     int folder = open(strcat(directory, "/state"), O_RDONLY | O_CLOEXEC);
     if (folder < 0) return;
-    open_shared_in(shared, folder);
+    if (has_files_to_spare(folder)) open_shared_in(shared, folder);
     close(folder);
 }
 

@@ -25,6 +25,7 @@
 #include <strings.h>
 #include <sys/file.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -146,6 +147,21 @@ static int lose_server(Database *db, int code) {
     return code;
 }
 
+/* Correct the reason if the server or the database only seems gone, for lack of a descriptor. */
+static void explain_file_limit(Database *db) {
+    int probe = open("/", O_RDONLY | O_CLOEXEC);
+    if (probe >= 0) close(probe);
+    else if (errno == EMFILE)
+        strcpy(db->reason, "This process has too many open files. The transaction has changed "
+                           "nothing. Close some connections, or raise the limit with `ulimit -n`.");
+}
+
+static int fail_to_connect(Database *db) {
+    int code = lose_server(db, SQLITE_IOERR_ACCESS);
+    explain_file_limit(db);
+    return code;
+}
+
 static int connect_to_server(Database *db) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     struct timeval limit = {.tv_sec = SILENCE_MS / 1000};
@@ -241,7 +257,7 @@ static void attach(Database *db) {
     db->is_local = 0;
     if (is_connected(db) && is_readable(db->socket, 0)) disconnect(db); /* its server has ended */
     if (is_connected(db) || connect_to_server(db)) send_request(db, ATTACH, db->shared.last, NULL);
-    else lose_server(db, SQLITE_IOERR_ACCESS);
+    else fail_to_connect(db);
 }
 
 /* Waiting for a lock. SQLite's busy handler knows the connection's timeout, and sleeps through this
@@ -329,7 +345,7 @@ static int begin(Database *db) {
     int code;
     do { /* a server that restarts is no error */
         if (is_connected(db) || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
-        else code = lose_server(db, SQLITE_IOERR_ACCESS);
+        else code = fail_to_connect(db);
     } while (db->socket < 0 && code == SQLITE_IOERR_ACCESS && keep_waiting(db, began));
     if (code != SQLITE_OK) {
         disconnect(db); /* this gives up the place in the queue */
@@ -362,6 +378,7 @@ static int database_lock(sqlite3_file *file, int level) {
         snprintf(db->reason, REASON_BYTES,
                  "%.300s was overwritten or deleted. The cluster still has its data. Move away "
                  "what is in its place, and restart the server.", db->path);
+        explain_file_limit(db);
         code = SQLITE_IOERR_ACCESS;
     } else if (db->lock == SQLITE_LOCK_SHARED && !db->has_turn) {
         attach(db);
