@@ -29,9 +29,9 @@ def work(monkeypatch) -> list[str]:
     """Gets an entry for each read of a key."""
     done, find = [], ReplicatedStore.find
 
-    def noting(store, query):
+    def noting(store, query, **options):
         done.extend(["read"] * isinstance(query, Get))
-        return find(store, query)
+        return find(store, query, **options)
 
     monkeypatch.setattr(ReplicatedStore, "find", noting)
     return done

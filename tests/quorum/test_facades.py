@@ -216,7 +216,8 @@ def test_asyncio_has_replicated_objects():
 def test_nothing_is_missing(facades):
     """Every method of a server, a session and a replicated object is there."""
     for original in (quorum.Server, quorum.Replica):
-        names = {name for name in dir(original) if not name.startswith("_")} - {"submit"}
+        names = {name for name in dir(original) if not name.startswith("_")}
+        names -= {"submit", "publish_lease"}  # their callbacks run within the server's loop
         assert names <= set(dir(getattr(facades, original.__name__)))
 
 

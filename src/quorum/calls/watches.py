@@ -25,9 +25,8 @@ from quorum.calls.queries import Query, QueryRunner
 from quorum.core.messages import Index
 from quorum.errors import QuorumError
 from quorum.objects.key_lookups import is_key_lookup, never_changes
-from quorum.objects.large_results import is_large
+from quorum.objects.large_results import digest_of_answer, is_large
 from quorum.objects.replicated_object import part_of
-from quorum.remote.protocol import digest
 from quorum.trio.server import loop_of
 
 TIME_SHARE: Final = 0.25
@@ -255,7 +254,7 @@ class _Group:
         query, index = watch.query, self._server.applied_index
         watch.stored = _UNKNOWN
         answer = await self._runner.answer(query)
-        update = Update(index, answer, digest(answer) if query.encode else [answer])
+        update = Update(index, answer, digest_of_answer(answer) if query.encode else [answer])
         if query.encode is None and is_large(answer):
             update = await watch.compare_in_thread(update)
         watch.publish(update)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Any, Final
 
 import trio
@@ -32,3 +33,8 @@ def is_simulated() -> bool:
     if not trio.lowlevel.in_trio_run():
         return False
     return hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
+
+
+def digest_of_answer(answer: bytes) -> bytes:
+    """Return the digest that stands for a watch's last answer, so that nobody must keep that."""
+    return blake2b(answer, digest_size=16).digest()

@@ -33,7 +33,7 @@ from quorum.log import log_event
 from quorum.net.tls import BaseTls, choose_tls
 from quorum.objects.as_json import SHOW
 from quorum.objects.commands import CommandMethod, Path, command_of
-from quorum.remote import protocol
+from quorum.objects.large_results import digest_of_answer
 from quorum.remote.core.choice import LockedOut
 from quorum.remote.core.client import ClientCore
 from quorum.remote.core.cluster import KnownCluster, Servers, View
@@ -373,7 +373,7 @@ class RemoteWatch(Generic[R]):
 
     def _advance(self, call: RemoteCall[R]) -> None:
         if call.answer is not None:
-            self._seen, self._seen_in = protocol.digest(call.answer), self._view.cluster_id
+            self._seen, self._seen_in = digest_of_answer(call.answer), self._view.cluster_id
 
 
 class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):

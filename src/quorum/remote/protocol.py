@@ -27,7 +27,6 @@ which means half of `CLIENTS_MAX`.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from hashlib import blake2b
 from typing import Any, Final
 
 import cbor2
@@ -154,8 +153,3 @@ def agree(*, client: Versions, server: Versions) -> int:
         they="the client",
         error=errors.ConfigError,
     )
-
-
-def digest(answer: bytes) -> bytes:
-    """Return the digest by which a client identifies its last answer to a watch."""
-    return blake2b(answer, digest_size=16).digest()

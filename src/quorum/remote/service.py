@@ -44,6 +44,7 @@ from quorum.net.tcp import TcpLinks
 from quorum.objects.as_json import SHOW, select, to_json
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
 from quorum.objects.commands import CommandMethod, Path
+from quorum.objects.large_results import digest_of_answer
 from quorum.objects.replicated_object import Replicated
 from quorum.remote import protocol
 from quorum.remote.answers import Answers
@@ -392,7 +393,7 @@ class Service:
             if poll.cancelled_caught:
                 return None
         answer = await self._look(query, read_id)
-        return None if protocol.digest(answer) == seen else answer
+        return None if digest_of_answer(answer) == seen else answer
 
     async def _keep_watches_current(self, nursery: trio.Nursery) -> None:
         """Send the waiting watches to other servers whenever this one may miss changes."""

@@ -50,8 +50,7 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
             "state_not_saved",
             "%(server)s could not save its state while it stopped: %(error)s. Nothing is lost, "
             "because its next start applies the log again. But you cannot edit what the commands "
-            "do until the state has been saved. Remove the cause, and stop the server again. If a "
-            "value does not fit its field, correct only the annotation or only that value",
+            "do until the state has been saved. Remove the cause, and stop the server again",
             server=loop.id,
             error=f"{error!r:.400}",
         )

@@ -7,6 +7,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -201,9 +202,10 @@ async def test_a_client_moves_to_the_leader(servers):
 
 @pytest.mark.long
 async def test_a_server_without_a_leader_sends_its_watches_away(servers, nursery, monkeypatch):
-    """The server does this itself, without help from the client."""
+    """The server does this itself, without help from the client or from a barrier that fails."""
     monkeypatch.setattr(protocol, "POLL_SECONDS", 600)
     monkeypatch.setattr(service, "BEHIND_CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(service.Service, "_confirm_watches", AsyncMock())
     monkeypatch.setattr(ClientConnection, "suspicion", "")
     await servers.start("abc")
     async with quorum.connect(servers.at["a"]) as client:

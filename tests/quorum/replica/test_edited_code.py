@@ -217,23 +217,23 @@ async def test_a_cancelled_leader_hands_over_before_it_stops(autojump_clock):
 
 
 async def test_a_state_that_cannot_be_saved_says_how_to_go_on(autojump_clock, caplog):
-    """A command has stored a value that its annotation forbids, so the annotation is edited."""
+    """A command has stored a value of an unsupported type, so another one deletes it."""
 
-    def with_length(annotation):
-        def add(self, name: str) -> None:
-            self.names.append(len(name))
+    def add(self, name: str) -> None:
+        self.names = [name, range(3)] if name == "eva" else [name]
 
-        body = {"add": command(add), "__annotations__": {"names": annotation, "visits": Counter}}
-        fields = {"names": field(factory=list), "visits": field(factory=Counter)}
-        return make_class("Users", fields, class_body=body)
+    body = {"add": command(add), "__annotations__": {"names": list[str], "visits": Counter}}
+    fields = {"names": field(factory=list), "visits": field(factory=Counter)}
+    users = make_class("Users", fields, class_body=body)
 
     async with written("a", []) as servers:
         await servers.end(kill=False)
-        await servers.run(with_length(list[str]))
+        await servers.run(users)
         await servers.add("a", "eva")
         await servers.end(kill=False)
-        assert "correct only the annotation" in caplog.text
-        await servers.run(with_length(list[str | int]))
+        assert "Remove the cause, and stop the server again" in caplog.text
+        await servers.run(users)
+        await servers.add("a", "fay")
         await servers.end(kill=False)
         assert 1 == caplog.text.count("could not save its state")
 
