@@ -39,7 +39,9 @@ from quorum import blocking
 from quorum.bench.cluster import free_ports
 from quorum.bench.show import numbers
 
-COLUMNS = {"what": "what", "callers": "callers", "rates": "per second"}
+COLUMNS = {"what": "what", "callers": "callers", "rates": "per second", "ratio": "ours / this"}
+OURS = {"writes": "writes, threads", "scans": "scans, replicated", "pages": "pages, replicated"}
+"""For each kind of work, the row with which the others are compared."""
 NAMES = ("ann", "bob", "cem")
 VALUE_BYTES = 1024
 DQLITE = "dqlite-benchmark"
@@ -59,13 +61,20 @@ def main(argv: list[str] | None = None) -> None:
     for _ in range(options.runs):
         for what, callers, rate in measure(options.callers, options.seconds):
             rates.setdefault((what, callers), []).append(rate)
-    rows = [
-        {"what": what, "callers": callers, "rate": statistics.median(runs), "rates": spread(runs)}
-        for (what, callers), runs in rates.items()
-    ]
+    rows = list(rows_of(rates))
     peers = {DQLITE: shutil.which(DQLITE), "PostgreSQL and psycopg2": find_postgresql()}
     note = " ".join(f"Install {name} to compare." for name, found in peers.items() if not found)
     finish("sqlite", rows, COLUMNS, options, note=note)
+
+
+def rows_of(rates: dict[tuple[str, int], list[float]]) -> Iterator[dict[str, Any]]:
+    """Yield the rows of the table, from the rate of each run."""
+    for (what, callers), runs in rates.items():
+        rate, ours = statistics.median(runs), OURS[what.partition(",")[0]]
+        row = {"what": what, "callers": callers, "rate": rate, "rates": spread(runs)}
+        if what != ours and rate:
+            row["ratio"] = statistics.median(rates[ours, callers]) / rate
+        yield row
 
 
 def measure(counts: list[int], seconds: int) -> Iterator[tuple[str, int, float]]:

@@ -92,7 +92,7 @@ async def serve_and_connect(
 
 @asynccontextmanager
 async def _open_worker(
-    state: object, settings: Settings, seconds: float, *, exit_on_failure: bool
+    state: S, settings: Settings, seconds: float, *, exit_on_failure: bool
 ) -> AsyncIterator[Client[S]]:
     if parse_address(settings.listen)[1] == 0:
         raise ConfigError(
