@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from copy import copy
 from functools import partial, update_wrapper
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import trio
 from outcome import Error, Maybe
@@ -37,6 +37,13 @@ P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
+GATHER_CALLERS_MIN: Final = 8
+"""If so many callers resume at once, the trio thread is woken only when all of them have run.
+
+With a server's short switch interval, it would interrupt them, and send their next calls in many
+small batches.
+"""
+
 _OWNER: ContextVar[object] = ContextVar("owner", default=None)
 """The `AsyncOpening` that has started the current task, directly or through other tasks."""
 
@@ -52,6 +59,8 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         self._submitted: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
         self._is_posted = False
         """True from the first of the `_submitted` calls until the trio thread takes them."""
+        self._is_gathering = False
+        """True while many callers resume; see `GATHER_CALLERS_MIN`."""
 
     async def wait(self, start: Start[T]) -> T:
         """Start a call, and return or raise its result."""
@@ -82,7 +91,8 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
                 self._is_posted = False
                 self._submitted.clear()
                 raise
-            self.portal.flush()
+            if not self._is_gathering:
+                self.portal.flush()
         try:
             return self._unwrap(await future)
         except asyncio.CancelledError:
@@ -133,9 +143,17 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         _call_soon(self.loop, self._set_results)
 
     def _set_results(self) -> None:
+        are_many = len(self._results) >= GATHER_CALLERS_MIN
         for future, result in self._take_results():
             if not future.done():
                 future.set_result(result)
+        if are_many:
+            self._is_gathering = True
+            self.loop.call_soon(self._end_gathering)  # this runs after the callers
+
+    def _end_gathering(self) -> None:
+        self._is_gathering = False
+        self.portal.flush()
 
 
 def _reply_singly(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
