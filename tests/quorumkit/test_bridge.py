@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
+from types import SimpleNamespace
 
 import outcome
 import pytest
@@ -21,7 +22,7 @@ from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
 from quorumkit.bridge import from_threads
 from quorumkit.bridge.callers import immediate
-from quorumkit.bridge.from_asyncio import AsyncioCallers, AsyncioIterator
+from quorumkit.bridge.from_asyncio import GATHER_CALLERS_MIN, AsyncioCallers, AsyncioIterator
 from quorumkit.bridge.from_asyncio import open_facade as tasks_entered
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
@@ -160,6 +161,29 @@ async def test_calls_of_one_turn_cross_together(callers):
         for value in range(300):
             group.create_task(callers.wait(immediate(partial(int, value))))
     assert len(crossings) < 30
+
+
+@by_asyncio
+async def test_many_callers_that_resume_together_are_not_interrupted(callers):
+    """Each of them lets other threads run, as under a short switch interval."""
+    count, replies, steps = 2 * GATHER_CALLERS_MIN, [], []
+
+    def answer_all_at_once(reply):
+        steps.append("started")
+        replies.append(reply)
+        if len(replies) == count:
+            while replies:
+                replies.pop()(outcome.Value(None))
+
+    async def call_twice():
+        call = SimpleNamespace(start=answer_all_at_once, writes=False)
+        await callers.submit(call)
+        threading.Event().wait(0.005)
+        steps.append("resumed")
+        await callers.submit(call)
+
+    await asyncio.gather(*(call_twice() for _ in range(count)))
+    assert steps[count:] == ["resumed"] * count + ["started"] * count
 
 
 @by_asyncio
