@@ -63,19 +63,21 @@ def main(argv: list[str] | None = None) -> None:
     if shutil.which("consul"):
         systems["Consul"] = consul_command
     rounds, sizes = (1, QUICK) if options.quick else (options.rounds, FULL)
-    progress, failures = Progress(rounds * len(systems) * len(names)), []
+    progress = Progress(rounds * len(systems) * len(names))
+    failures: dict[str, list[str]] = defaultdict(list)
     figures: dict[tuple[str, str], list[float]] = defaultdict(list)
-    for number in range(rounds):
-        for system in sorted(systems, reverse=number % 2 == 0):
+    for number in range(1, rounds + 1):
+        for system in sorted(systems, reverse=number % 2 == 1):
             for name, outcome in run(system, systems[system], names, sizes, progress):
                 if isinstance(outcome, Failed):
-                    failures.append(f"FAILED: {name}, {system}, round {number + 1}: {outcome}")
+                    failures[system].append(f"FAILED: {name}, {system}, round {number}: {outcome}")
                 else:
                     figures[name, system].append(outcome)
     progress.close()
-    finish("consul", summary(names, figures), COLUMNS, options, note=consul_version(), plot=plot)
-    if failures:
-        raise SystemExit("\n".join(failures))
+    note = "\n".join([consul_version(), *failures["Consul"]])  # its other rounds still count
+    finish("consul", summary(names, figures), COLUMNS, options, note=note, plot=plot)
+    if failures["ours"]:
+        raise SystemExit("\n".join(failures["ours"]))
 
 
 def run(
