@@ -50,6 +50,8 @@ HELD_SECONDS_MAX = 10.0
 """The longest time for which a subscriber's request waits at the server."""
 WAY_SECONDS_MAX = 2.0
 """The longest time for a request and its answer on the network, without paused processes."""
+APPLY_SECONDS_MAX = 5.0
+"""The longest time from the stamp of an entry until a server applies it."""
 DRIFT = 0.02
 """The largest difference in speed between two clocks."""
 
@@ -178,7 +180,7 @@ class Invariants:
             self._first = stamp, now
         first, then = self._first
         # The first entry was stamped at most a moment before it was applied.
-        most = (now - then) * (1 + DRIFT) + 5.0 + self._ahead(0.0)
+        most = (now - then) * (1 + DRIFT) + APPLY_SECONDS_MAX + self._ahead(0.0)
         if stamp - first > most * 1000:
             raise Violation("Stamp", f"{stamp - first} ms passed in {now - then:.3f} s")
 
@@ -251,7 +253,9 @@ class Invariants:
         past = self._delays.pop(key, None)
         if past is not None:
             waited = self.now() - past.since
-            least = past.seconds * (1 - DRIFT) - self._ahead(past.since) - 2.0
+            # The delay begins at its entry's stamp, so a jump before that is applied counts too.
+            jumped = self._ahead(past.since - APPLY_SECONDS_MAX)
+            least = past.seconds * (1 - DRIFT) - jumped - 2.0
             if stamp < past.until or waited < least:
                 text = f"{key} was free after {waited:.3f} s of {past.seconds} s"
                 raise Violation("Lock-delay", text)
