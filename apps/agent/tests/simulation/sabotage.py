@@ -55,7 +55,7 @@ def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(failover, "execute", sabotaged)
 
 
-@broken(across("Failover"))
+@broken(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
 def failover_not_followed(patch: pytest.MonkeyPatch) -> None:
     """A prepared query ignores its failover settings."""
     patch.setattr(failover, "candidates", lambda *_: [])
