@@ -225,6 +225,18 @@ def test_a_process_has_room_for_as_many_connections_as_with_a_plain_file(single)
     run_python(PROGRAM + FEW_FILES + code, single.path("ann"), shared_file(single))
 
 
+def test_readers_leave_half_of_the_files_to_the_application(single):
+    """One free descriptor in the lower half does not entitle a reader to three in the upper."""
+    code = (
+        "crowd = [sqlite3.connect(sys.argv[1]) for _ in range(40)]\n"
+        "begin_locally(db, file)\n"
+        "closed_later = [open(os.devnull) for _ in crowd]\n"
+        "for reader in crowd: closed_later.pop().close(); assert versions(reader) == {0}\n"
+        "own_files = [open(os.devnull) for _ in range(64 - len(crowd))]"
+    )
+    run_python(PROGRAM + FEW_FILES + code, single.path("ann"), shared_file(single))
+
+
 @pytest.mark.parametrize("before", ["", UPDATE], ids=["new", "connected"])
 def test_a_process_without_free_files_is_told_so(single, before):
     """The reason does not blame the server or the database, and the connection works afterwards."""

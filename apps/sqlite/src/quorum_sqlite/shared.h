@@ -125,9 +125,20 @@ static void close_shared(Shared *shared) {
     *shared = (Shared){0};
 }
 
+/* The three files only make reads faster, so they leave the upper half of the process's descriptors
+ * to sockets and to the application. A new descriptor has the lowest free number. */
+static int open_if_spare(int folder, const char *name) {
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_NOFILE, &limit)) return -1;
+    int file = openat(folder, name, O_RDONLY | O_CLOEXEC);
+    if (file < 0 || (rlim_t)file < limit.rlim_cur / 2) return file;
+    close(file);
+    return -1;
+}
+
 static void open_shared_in(Shared *shared, int folder) {
     char clock[TEXT_BYTES], name[2 * TEXT_BYTES];
-    int file = openat(folder, SHARED_NAME, O_RDONLY | O_CLOEXEC);
+    int file = open_if_spare(folder, SHARED_NAME);
     if (file < 0) return;
     int is_whole = lseek(file, 0, SEEK_END) >= INDEX_BYTES; /* a power cut can shorten it */
     Index *index = is_whole ? mmap(NULL, INDEX_BYTES, PROT_READ, MAP_SHARED, file, 0) : MAP_FAILED;
@@ -139,16 +150,9 @@ static void open_shared_in(Shared *shared, int folder) {
     describe_clock(clock);
     shared->has_same_clock = *clock && !strncmp(clock, index->clock, TEXT_BYTES);
     snprintf(name, sizeof name, "%.*s", TEXT_BYTES, index->database);
-    shared->database = openat(folder, name, O_RDONLY | O_CLOEXEC);
-    shared->checksums = openat(folder, strcat(name, ".checksums"), O_RDONLY | O_CLOEXEC);
+    shared->database = open_if_spare(folder, name);
+    shared->checksums = open_if_spare(folder, strcat(name, ".checksums"));
     if (shared->database < 0 || shared->checksums < 0) close_shared(shared);
-}
-
-/* The three files only make reads faster, so they leave half of the process's limit to sockets and
- * to the application. A new descriptor has the lowest free number, so all below it are in use. */
-static int has_files_to_spare(int new_descriptor) {
-    struct rlimit limit;
-    return !getrlimit(RLIMIT_NOFILE, &limit) && (rlim_t)new_descriptor < limit.rlim_cur / 2;
 }
 
 /* All three files come from the same folder, even if a restore replaces that meanwhile. */
@@ -157,7 +161,7 @@ static void open_shared(Shared *shared, const char *database) {
     if (!zlib_crc32 || !find_directory(database, directory)) return;
     int folder = open(strcat(directory, "/state"), O_RDONLY | O_CLOEXEC);
     if (folder < 0) return;
-    if (has_files_to_spare(folder)) open_shared_in(shared, folder);
+    open_shared_in(shared, folder);
     close(folder);
 }
 
