@@ -15,7 +15,6 @@ from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from pathlib import Path
 from tempfile import mkdtemp
 
-from tests.life.left_out import LEFT_OUT
 from tests.life.life import KINDS, Life, random_steps
 from tests.life.steps import BEGINNINGS, LATER_STEPS, STEPS
 from tests.life.waiting import PATIENCE, Failure
@@ -37,8 +36,6 @@ def main(arguments: list[str] | None = None) -> int:
         print("\nFAILED", failure, *failure.__notes__, sep="\n")
         return 1
     print("\nThe application has healed after each step.")
-    for situation in LEFT_OUT[options.kind]:
-        print("Left out:", situation)
     return 0
 
 
