@@ -7,8 +7,9 @@ import trio
 from attrs import frozen
 
 from catalog import CatalogError, Command, Feature, Query, Table
-from catalog.testing import open_cluster
+from catalog.testing import Cluster, open_cluster
 from quorum.health import check
+from quorum.trio.server import loop_of
 from quorumkit.errors import first_error
 
 NAMES = ("al", "bo", "eva")
@@ -33,6 +34,7 @@ def release(letters):
 
     @frozen
     class Add(Command[None]):
+        __release__ = letters  # all these releases have the same file
         name: str
 
         def apply(self, db):
@@ -101,3 +103,32 @@ async def test_a_rollout_with_crashes_takes_the_state_from_the_leader(autojump_c
                     await trio.sleep(0.05)
             assert node.raft.statistics().compared
             assert NAMES == Names().run(node.server.db)
+
+
+@pytest.mark.long
+async def test_the_last_server_with_the_right_state_completes_a_rollout(
+    autojump_clock, monkeypatch
+):
+    """It hands over to no outvoted server, and stops with a commit that it has not applied."""
+    monkeypatch.setattr(Cluster, "compare", lambda _: None)  # the states differ on purpose
+    async with open_cluster(OLD, clients=0) as cluster:
+        await cluster.settle()
+        last = next(node for node in cluster.nodes.values() if node.raft.is_leader)
+        raft, add = last.raft, OLD.commands[0]
+        others = sorted(cluster.nodes.keys() - {raft.id})
+        for name in others:
+            await stop_cleanly(cluster, name)
+            await last.do(add(name))
+            await cluster.start(name, CHECKED)
+            await trio.sleep(10)
+            assert name in raft.statistics().outvoted
+        async with loop_of(raft).applier.paused():
+            with trio.move_on_after(0.1):
+                await last.do(add("unanswered"))
+            await last.hand_over()
+            await stop_cleanly(cluster, raft.id)
+        await cluster.start(raft.id, CHECKED)
+        await trio.sleep(30)
+        for node in cluster.nodes.values():
+            assert await node.is_ready()
+            assert (*others, "unanswered") == Names().run(node.server.db)

@@ -6,7 +6,7 @@ from attrs import evolve
 
 from quorum.core import election
 from quorum.core.extensions import readiness
-from quorum.trio import replay_check, server
+from quorum.trio import clean_stop, replay_check, server
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
@@ -50,6 +50,12 @@ def old_commands_sent_to_a_new_server(patch):
 def unapplied_commands_trusted(patch):
     """A follower runs a command with edited code, which the leader had acknowledged."""
     patch.setattr(replay_check, "_has_unproven_commands", lambda *_: False)
+
+
+@broken(Named(EDITED + "test_a_stopped_leader_runs_no_edited_command_that_a_follower_has_applied"))
+def unapplied_commits_trusted(patch):
+    """A stopped leader assumes that no caller knows the results of what it has not applied."""
+    patch.setattr(clean_stop, "_answers_alone", lambda _: True)
 
 
 @broken(Named(EDITED + "test_a_change_outside_the_code_is_noticed"))

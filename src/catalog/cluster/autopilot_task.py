@@ -176,7 +176,7 @@ class Autopilot:
         check_leader(self._server)
         successor = self.successor() if request.to is None else request.to
         if successor is None:
-            raise Unavailable("no other voter is alive that could lead; leadership stays")
+            raise Unavailable("no other voter is alive and has the right state; leadership stays")
         if successor not in self._members.voters:
             raise ValueError(
                 f"{successor!r} is not a voter; there are: {', '.join(self._members.voters)}"
@@ -200,13 +200,13 @@ class Autopilot:
                 log_event(INFO, "transfer_failed", text, server=self._server.id, error=str(error))
 
     def successor(self) -> str | None:
-        """Return the live voter with the longest log, which should lead next."""
+        """Return the live voter with the right state and the longest log, to lead next."""
         statistics = self._server.statistics()
         voters = statistics.members.voters
         candidates = [
             (index, name)
             for name, index in statistics.match
-            if name in voters and name in self._agents.servers
+            if name in voters and name in self._agents.servers and name not in statistics.outvoted
         ]
         return max(candidates)[1] if candidates else None
 

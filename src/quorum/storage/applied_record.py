@@ -44,7 +44,7 @@ class AppliedRecord:
     """The last term that this server led, if it stopped cleanly and had applied all its commits.
 
     Otherwise 0. No caller was told a result for the unapplied entries of that term, so it does not
-    matter if their code is edited.
+    matter if their code is edited. If no other server answers, those may include commits.
     """
     difference: Difference | None
     """The finding, if the server is outvoted."""

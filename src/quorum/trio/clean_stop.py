@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from quorum.core.effects import Trim
+from quorum.core.extensions.statistics import Statistics
 from quorum.core.messages import SnapshotMark
 from quorum.log import log_event
 from quorum.machine.state_machine import SnapshotData
@@ -38,7 +39,7 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
     index = loop.applier.index
     if not (loop.applier.is_settled and statistics.snapshot_index <= index <= statistics.durable):
         return  # the stop has interrupted a command, or the installation of the leader's snapshot
-    if loop.led_term and (index >= statistics.commit or statistics.members.voters == (loop.id,)):
+    if loop.led_term and (index >= statistics.commit or _answers_alone(statistics)):
         recorder.write(led_term=loop.led_term)
     if index == stored.index:
         return
@@ -54,6 +55,13 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
             server=loop.id,
             error=f"{error!r:.400}",
         )
+
+
+def _answers_alone(statistics: Statistics) -> bool:
+    """Return whether this server is the only voter, or all other members are outvoted."""
+    members = statistics.members
+    answering = set(members.everyone).difference(statistics.outvoted)
+    return members.voters == (statistics.id,) or answering == {statistics.id}
 
 
 async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:

@@ -543,14 +543,18 @@ def simulate_crash(server: Server) -> None:
 async def handing_over(server: Server) -> AsyncIterator[None]:
     """Pass leadership on at the end of the block, so that clients need not wait for an election.
 
-    That also happens if the block raises or is cancelled.
+    That also happens if the block raises or is cancelled. But the last server with the right state
+    leads to the end. As a follower it could be left with commands that it has not applied, and
+    after an edit it would then wait for a state that no other server has (see `replay_check`).
     """
     loop = server._loop  # noqa: SLF001 - not a part of the public interface
     loop.shield(is_on=not loop.is_closed)
     try:
         yield
     finally:
-        if server.is_leader and len(server.statistics().members.voters) > 1:
+        statistics = server.statistics()
+        successors = set(statistics.members.voters) - {server.id, *statistics.outvoted}
+        if server.is_leader and successors:
             seconds = HAND_OVER_TIMEOUTS * loop.config.election_timeout
             with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
                 await server.transfer_leadership()

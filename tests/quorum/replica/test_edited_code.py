@@ -28,7 +28,7 @@ from quorum.testing import Cluster
 from quorum.trio.backup_file import open_backup
 from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.machine_host import MachineHost
-from quorum.trio.server import handing_over, simulate_crash
+from quorum.trio.server import handing_over, loop_of, simulate_crash
 from tests.quorum.trio.test_comparison import running, write
 
 NAMES = ["al", "eva", "bo"]
@@ -120,11 +120,20 @@ class Servers(Cluster[Any]):
         return False
 
 
+class HandingOver(Servers):
+    """A leader passes its leadership on when it stops, as that of `serve` does."""
+
+    @asynccontextmanager
+    async def _open(self, name):
+        async with super()._open(name) as server, handing_over(server):
+            yield server
+
+
 @asynccontextmanager
-async def written(voters, users=NAMES, directory=None):
+async def written(voters, users=NAMES, directory=None, kind=Servers):
     """Yield a cluster of the old release at the moment at which its last write is acknowledged."""
     async with trio.open_nursery() as nursery:
-        servers = Servers(nursery, OLD, Members(voters=tuple(voters)))
+        servers = kind(nursery, OLD, Members(voters=tuple(voters)))
         if directory is not None:
             servers.make_storage = lambda name: JournalStorage(
                 directory / name, node=name, cluster="users", members=servers.members, sync=False
@@ -163,6 +172,23 @@ async def test_after_a_clean_stop_an_edit_only_affects_new_calls(autojump_clock,
             assert NAMES == await servers.names(name)
 
 
+async def test_a_stopped_leader_runs_no_edited_command_that_a_follower_has_applied(autojump_clock):
+    """The follower may have answered its caller."""
+    async with written("abc") as servers:
+        leader = await servers.leader()
+        follower = min(set("abc") - {leader.id})
+        async with loop_of(leader).applier.paused():
+            with trio.move_on_after(0.3):
+                await servers.add(leader.id, "dan")
+            assert [*NAMES, "dan"] == servers.replicas[follower].peek(lambda it: it.names)
+            await servers.end(leader.id, kill=False)
+        await servers.run(SUFFIXED, leader.id)
+        with pytest.raises(Unavailable, match="waits for the leader's state"):
+            servers.replicas[leader.id].peek(lambda it: it.names)
+        assert await servers.is_ready_soon(leader.id)
+        assert [*NAMES, "dan"] == await servers.names(leader.id)
+
+
 async def test_a_rollout_of_an_input_check_keeps_the_data(autojump_clock):
     """Otherwise the first two servers would drop two names, and then outvote the third."""
     async with written("abc") as servers:
@@ -198,13 +224,6 @@ async def test_a_server_that_joins_after_an_edit_runs_no_old_command(autojump_cl
 
 async def test_a_cancelled_leader_hands_over_before_it_stops(autojump_clock):
     """So the others have a leader when its block has ended."""
-
-    class HandingOver(Servers):
-        @asynccontextmanager
-        async def _open(self, name):
-            async with super()._open(name) as server, handing_over(server):
-                yield server
-
     async with trio.open_nursery() as nursery:
         servers = HandingOver(nursery, OLD, Members(voters=tuple("abc")))
         await servers.run(OLD)
@@ -412,6 +431,28 @@ async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, 
         await servers.run(OLD, "a")
         assert await servers.is_ready_soon("a")
         assert ["eva", "al"] == await servers.names("a")
+
+
+@pytest.mark.parametrize("kind", [Servers, HandingOver])
+async def test_the_last_server_with_the_right_state_completes_a_rollout(autojump_clock, kind):
+    """It stops with a commit that it has not applied, as during the digest of a large state."""
+    async with written("abc", kind=kind) as servers:
+        last = await servers.leader()
+        for name in sorted(set("abc") - {last.id}):
+            await servers.names(name)
+            await servers.end(name, kill=False)
+            await servers.add(last.id, name)
+            await servers.run(SUFFIXED, name)
+            assert not await servers.is_ready_soon(name)
+        acknowledged = await servers.names(last.id)
+        async with loop_of(last).applier.paused():
+            with trio.move_on_after(0.1):
+                await servers.add(last.id, "unanswered")
+            await servers.end(last.id, kill=False)
+        await servers.run(SUFFIXED, last.id)
+        for name in "abc":
+            assert await servers.is_ready_soon(name)
+            assert [*acknowledged, "unanswered!"] == await servers.names(name)
 
 
 async def test_the_reported_range_spares_what_was_compared_before_the_restart(autojump_clock):
