@@ -16,7 +16,10 @@ from quorum.net.announcer import Announcer
 from quorum.trio.loop import Loop
 
 POLL_SECONDS = 0.1
-"""Seconds between two looks at the configuration."""
+"""Seconds between two looks at the configuration, while the server is behind or misses a voter."""
+
+SETTLED_POLL_SECONDS = 0.5
+"""The same at other times. Ten looks a second would double the CPU time of an idle follower."""
 
 STORE_SECONDS_MAX = 2.0
 """Seconds after which a change of the address that has got no answer is given up, and repeated."""
@@ -43,7 +46,8 @@ async def keep_address(loop: Loop, announcer: Announcer, nursery: trio.Nursery) 
                 with trio.move_on_after(STORE_SECONDS_MAX), suppress(QuorumError):
                     await _store(loop, now, address)
                     claimed = now.term, address
-        await trio.sleep(POLL_SECONDS)
+        is_settled = now.leader is not None and now.caught_up and not announcer.unconnected_voters()
+        await trio.sleep(SETTLED_POLL_SECONDS if is_settled else POLL_SECONDS)
 
 
 def _may_store(now: Statistics) -> bool:

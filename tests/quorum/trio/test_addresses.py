@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 
 import pytest
 import trio
@@ -13,6 +14,8 @@ from quorum import Members
 from quorum.backup import restore
 from quorum.batteries import Counter
 from quorum.cli.app import main
+from quorum.net.announcer import Announcer
+from quorum.trio.addresses import POLL_SECONDS
 from tests.quorum.trio.site import NAMES, QUICK, Site
 
 
@@ -68,6 +71,19 @@ async def test_a_site_that_has_moved_survives_a_new_disk_and_any_server(site, ar
     await site.wait_whole(site.members)
     await site.lose_each_in_turn(site.members)
     assert "it has our own name" not in caplog.text  # a server may have dialled itself
+
+
+async def test_a_settled_cluster_stops_polling_quickly(site, monkeypatch):
+    """With an endless pause for settled servers, the looks at the configuration must end."""
+    await site.found()
+    looks = []
+    monkeypatch.setattr(Announcer, "follow", lambda *look: looks.append(look))
+    monkeypatch.setattr("quorum.trio.addresses.SETTLED_POLL_SECONDS", inf)
+    with trio.fail_after(30):
+        seen = None
+        while seen != len(looks):
+            seen = len(looks)
+            await trio.sleep(3 * POLL_SECONDS)
 
 
 async def test_a_learner_that_has_moved_is_found(site):
