@@ -115,6 +115,7 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
         await cluster.settle()
         last = next(node for node in cluster.nodes.values() if node.raft.is_leader)
         raft, add = last.raft, OLD.commands[0]
+        assert raft is not None
         others = sorted(cluster.nodes.keys() - {raft.id})
         for name in others:
             await stop_cleanly(cluster, name)
