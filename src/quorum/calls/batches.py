@@ -42,7 +42,7 @@ A single call or answer that is larger is sent alone.
 
 
 class Postponed(Exception):
-    """A read would block the event loop. Await `finish` for its result."""
+    """The rest of a call would block the event loop. Await `finish` for its result."""
 
     def __init__(self, finish: Callable[[], Awaitable[Any]]) -> None:
         self.finish = finish

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 
 from quorum.objects.object_graph import SCALARS, has_more_values
+
+R = TypeVar("R")
 
 INLINE_VALUES_MAX: Final = 10_000
 """A result of more values is encoded or copied outside the event loop."""
@@ -26,6 +29,16 @@ def is_large(result: Any) -> bool:
 def is_large_answer(answer: object) -> bool:
     """Return whether these are bytes that should be decoded outside the event loop."""
     return type(answer) is bytes and len(answer) > INLINE_BYTES_MAX and not is_simulated()
+
+
+async def decode_command_result(decode: Callable[[], R]) -> R:
+    """Decode the large result of a command in a thread, even if the caller is cancelled.
+
+    The command is applied, so unlike a reader, its caller could not ask for this result again.
+    """
+    with trio.CancelScope(shield=True):
+        result: R = await trio.to_thread.run_sync(decode)
+    return result
 
 
 def is_simulated() -> bool:

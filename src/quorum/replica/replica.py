@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, T
 from attrs import evolve
 from trio import current_time, move_on_at, sleep
 
-from quorum.calls.batches import Batches, CallBatch, QueuedCall
+from quorum.calls.batches import Batches, CallBatch, Postponed, QueuedCall
 from quorum.calls.queries import Query, QueryRunner
 from quorum.calls.releases import activate_release, encode_at_once, encode_call
 from quorum.calls.retry import FinalError, indeterminate, retry
@@ -36,10 +36,10 @@ from quorum.errors import (
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
-from quorum.objects.commands import Path, command_of, marked
+from quorum.objects.commands import CommandMethod, Path, command_of, marked
 from quorum.objects.expiring import Expiring
 from quorum.objects.key_lookups import never_changes
-from quorum.objects.large_results import is_simulated
+from quorum.objects.large_results import decode_command_result, is_large_answer, is_simulated
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
 from quorum.objects.running import serving
@@ -133,7 +133,7 @@ class Replica(Generic[S]):
         call = self._path, known, args, kwargs
         batches = session.patient_writes if self._patient else session.writes
         request = encode_at_once(session.machine, *call) or call
-        return QueuedCall(batches, known.decode_result, request, known)
+        return QueuedCall(batches, partial(_decode_or_postpone, known), request, known)
 
     async def do_or_undo(
         self,
@@ -391,6 +391,14 @@ class LocalClient:
                         self.watchers.send_away(error)
                 else:
                     self.has_contact = True
+
+
+def _decode_or_postpone(command: CommandMethod, answer: bytes) -> Any:
+    """Decode the result of a command, or raise `Postponed` if that would delay heartbeats."""
+    if is_large_answer(answer):
+        decode = partial(command.decode_result, answer)
+        raise Postponed(partial(decode_command_result, decode))
+    return command.decode_result(answer)
 
 
 async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:

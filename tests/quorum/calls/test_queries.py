@@ -46,6 +46,11 @@ class Shop:
     def refund_last(self) -> None:
         self.orders[-1].total = Decimal(0)
 
+    @command
+    def take_all(self) -> list[Order]:
+        taken, self.orders = self.orders, []
+        return taken
+
     def listing(self) -> list[Order]:
         return self.orders
 
@@ -177,6 +182,54 @@ def test_an_asyncio_client_decodes_a_large_result_outside_its_loop(monkeypatch):
     with blocking.open_replica("a", Shop(), **options) as replica:
         replica.do(Shop.add, 50)
         asyncio.run(cancel_and_resume())
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_a_large_result_of_a_command_is_decoded_outside_the_loop(is_remote, monkeypatch):
+    """A caller that is cancelled meanwhile still gets it, because nobody else has these orders."""
+    method = "client_result" if is_remote else "decode_result"
+    decode, scope, taken = getattr(commands.CommandMethod, method), trio.CancelScope(), None
+
+    def cancel_and_decode(*arguments):
+        trio.from_thread.run_sync(scope.cancel)  # this raises in the event loop
+        return decode(*arguments)
+
+    address, options = parts()
+    async with quorum.open_replica("a", Shop(), **options) as own, quorum.connect(address) as other:
+        await own.do(Shop.add, 50)
+        monkeypatch.setattr(commands.CommandMethod, method, cancel_and_decode)
+        with scope:
+            taken = await (other if is_remote else own).do(Shop.take_all)
+    assert scope.cancel_called
+    assert taken == ORDERS
+
+
+async def test_a_cancellation_that_arrives_with_the_answer_does_not_lose_it():
+    """Trio starts no thread for a cancelled task, unless that is shielded."""
+    result = None
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        result = await large_results.decode_command_result(lambda: ORDERS)
+    assert result == ORDERS
+
+
+def test_with_in_thread_the_loop_converts_no_large_result_of_a_command(monkeypatch):
+    """The documents name this remedy. The caller here is in the server's own process."""
+    in_loop = []
+
+    def note_place(order, total):
+        in_loop.append(trio.lowlevel.in_trio_run())
+        order.total = total
+
+    async def take_all():
+        async with aio.open_replica("a", Shop(), **parts()[1]) as shop:
+            await shop.do(Shop.add, 50)
+            monkeypatch.setattr(Order, "__init__", note_place)
+            assert await shop.do(Shop.take_all) == ORDERS
+
+    monkeypatch.setattr(Shop, "in_thread", True, raising=False)
+    asyncio.run(take_all())
+    assert set(in_loop) == {False}
 
 
 def test_a_slow_query_of_a_client_never_runs_in_the_loop(monkeypatch):

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from quorum.objects.large_results import is_large_answer
+from quorum.objects.large_results import decode_command_result, is_large_answer
 from quorum.remote.core.choice import Dial
 from quorum.remote.core.client import ClientCore, closed
 from quorum.remote.core.connection import ClientConnection
@@ -54,7 +54,9 @@ class TrioDriver(ClientDriver):
     async def run(self, call: RemoteCall[R]) -> R:
         """Make a call, and return its result."""
         await self.wait(call)
-        if is_large_answer(call.answer) and not call.writes:  # this loop may also run a server
+        if is_large_answer(call.answer):  # this loop may also run a server
+            if call.writes:
+                return await decode_command_result(call.result)
             return await trio.to_thread.run_sync(call.result)
         return call.result()
 
