@@ -402,15 +402,15 @@ class State:
         leaves out about one member in twenty, which would wait for a whole interval.
 
         Random choices alone leave out a member for good now and then. So each member also sends new
-        members and events to its successor in the ring of all names. If no datagram is lost, each
-        member receives them (Voulgaris, van Steen: "Hybrid Dissemination", Middleware 2007).
+        members, leaves and events to its successor in the ring of all names. If no datagram is
+        lost, all receive them (Voulgaris, van Steen: "Hybrid Dissemination", Middleware 2007).
         """
         interval = self.config.gossip_interval
         if self.backlog.added:
             if self.config.tuning.gossip_at_once:
                 self.gossip()
                 if not SENT_TO_SUCCESSOR.isdisjoint(self.backlog.added):
-                    self._gossip_to_successor()
+                    self.gossip_to_successor()
                 interval *= REPEAT_AFTER
             elif (Due.GOSSIP, 0) not in self.schedule:
                 interval *= self.random.random()  # as if rounds had gone on all the time
@@ -424,7 +424,7 @@ class State:
         effects, self.effects = self.effects, []
         return effects
 
-    def _gossip_to_successor(self) -> None:
+    def gossip_to_successor(self) -> None:
         """Send a datagram to the successor, unless this step sends one to it anyway."""
         peer = self.members.successor
         if peer is not None and all(recipient != peer.name for _, _, recipient in self.outbox):

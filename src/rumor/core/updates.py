@@ -277,6 +277,9 @@ def _on_leave(state: State, leave: Leave) -> None:
         return  # a rival has left, and the owner keeps the name
     left = evolve(held, incarnation=leave.incarnation, health=Health.LEFT, accuser=None)
     replace_record(state, left)
+    if state.config.tuning.gossip_at_once:
+        # A member that random gossip leaves out would use the leaver until its next exchange.
+        state.gossip_to_successor()
 
 
 def _open_suspicion(state: State, suspect: Suspect) -> None:

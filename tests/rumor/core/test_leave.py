@@ -46,6 +46,15 @@ def test_a_leave_completes_after_enough_acks() -> None:
     assert [type(n) for n in notifications(effects)] == [Left]
 
 
+def test_a_leave_is_always_passed_on_to_the_successor() -> None:
+    """Random receivers alone leave out a member now and then, which learns of it seconds later."""
+    for seed in range(1, 21):
+        bench = Bench(*"abcdefghijklnopqrstuvwxyz", config=CALM, seed=seed)
+        leave = Leave("n", 0, address_of("n"))
+
+        assert (address_of("o"), leave) in gossip_in(bench.hear(leave))
+
+
 def test_lost_leave_messages_are_repeated_until_the_timeout() -> None:
     """They go to unconfirmed members every half second, for five seconds at most."""
     bench = Bench(*"abcdef", config=CALM)
