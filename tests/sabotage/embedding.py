@@ -22,7 +22,7 @@ QUERIES = "tests/quorum/calls/test_queries.py::"
 SIZES = "tests/quorum/batteries/test_sizes.py::"
 
 
-@broken(Named(TYPES + "test_a_result_that_would_arrive_changed_is_an_error"))
+@broken(Named(TYPES + "test_a_result_arrives_unchanged_if_its_annotation_names_another_type"))
 def result_not_checked(patch):
     """A result is converted as its annotation says, whatever its value."""
     patch.setattr(CommandMethod, "encode_result", lambda it, result: dumps(it.plain_result(result)))

@@ -264,6 +264,8 @@ class CommandMethod:
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
         try:
+            if data.startswith(_WITH_MISMATCHES):
+                return self._decode_mismatched(data)
             plain = loads_with_tuples(data)
             if self._result.is_plain(plain):
                 return plain
@@ -279,13 +281,12 @@ class CommandMethod:
 
         Raise TypeError if it does not match the annotation here, as None does not match `str`.
         """
-        if data.startswith(_WITH_MISMATCHES):
-            plain = loads_with_tuples(data[1:])
-            return read_answer(plain, self._tolerant_result.typed, lambda: self.result_schema)
-        plain, form = loads_with_tuples(data), self._result
-        if form.is_plain(plain):
-            return plain
         try:
+            if data.startswith(_WITH_MISMATCHES):
+                return self._decode_mismatched(data)
+            plain, form = loads_with_tuples(data), self._result
+            if form.is_plain(plain):
+                return plain
             result = read_answer(plain, form.typed, lambda: self.result_schema)
             check_same_types(plain, loads_with_tuples(dumps_with_tuples(form.plain(result))))
         except Exception as error:
@@ -294,6 +295,10 @@ class CommandMethod:
                 f"the same class as the servers"
             ) from error
         return result
+
+    def _decode_mismatched(self, data: bytes) -> Any:
+        plain = loads_with_tuples(data.removeprefix(_WITH_MISMATCHES))
+        return read_answer(plain, self._tolerant_result.typed, lambda: self.result_schema)
 
     # The state machine's side.
 
@@ -333,19 +338,26 @@ class CommandMethod:
         return result if self._result.is_plain(result) else self._result.plain(result)
 
     def encode_result(self, result: Any) -> bytes:
-        """Encode the result; raise TypeError unless the caller would get it unchanged."""
+        """Encode the result as its annotation says; raise TypeError if that would change it."""
         if self._result.is_plain(result):
             return cbor2.dumps(result)
         return self._encode_checked(result, self._result)
 
     def encode_answer(self, result: Any) -> bytes:
-        """Encode the result of a query, also if stored values do not match their annotations."""
+        """Like `encode_result`, but values that do not match their annotations are labelled."""
         try:
             return self.encode_result(result)
         except TypeError:
             with suppress(TypeError):
                 return _WITH_MISMATCHES + self._encode_checked(result, self._tolerant_result)
             raise
+
+    def translated(self, result: Any, encoded: bytes, translate: Callable[[Any], Any]) -> bytes:
+        """Encode a result again in another schema. `encoded` is the same result in our own."""
+        if encoded.startswith(_WITH_MISMATCHES):
+            plain = translate(self._tolerant_result.plain(result))
+            return _WITH_MISMATCHES + dumps_with_tuples(plain)
+        return dumps_with_tuples(translate(self.plain_result(result)))
 
     def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
         try:

@@ -77,7 +77,6 @@ from quorum.objects.object_snapshot import ObjectSnapshots, field_types, with_nu
 from quorum.objects.records import field_hints
 from quorum.objects.running import IN_QUERY, Moment, Running, context_of
 from quorum.objects.translation import Untranslatable
-from quorum.objects.tuples import dumps_with_tuples
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -408,7 +407,8 @@ class Replicated(StateMachine, Generic[S]):
     ) -> bytes | WithoutResult:
         """Encode a result in the active schema if possible, since sessions store it."""
         try:
-            data = command.encode_result(result)
+            # All servers must have the same results, and 0.4 refuses those that need a label.
+            data = command.encode_answer(result) if self.number else command.encode_result(result)
         except TypeError:
             # The error's text may differ between replicas, so it is not in the result.
             return WithoutResult(
@@ -416,7 +416,7 @@ class Replicated(StateMachine, Generic[S]):
                 f"unchanged: return what its annotation says, or correct the annotation"
             )
         if self.schema is not None and not self.schema.is_own:
-            return dumps_with_tuples(self.schema.write_result(name, command.plain_result(result)))
+            return command.translated(result, data, partial(self.schema.write_result, name))
         return data
 
     def _read_call(

@@ -173,11 +173,10 @@ async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path
     assert len(connections) <= 1
 
 
-async def test_rows_reach_a_client_unchanged_or_not_at_all(tmp_path):
+async def test_rows_reach_a_client_unchanged(tmp_path):
     """A list holds any type, whatever the annotation says."""
     async with sales(tmp_path) as (_, client):
-        with pytest.raises(quorum.AppliedWithoutResult, match="annotation"):
-            await client.do(Sales.add, None, 19.99)
+        assert await client.do(Sales.add, None, 19.99) == (None, 19.99)
         assert await client.read(Sales.rows) == [("red", 1), (None, 19.99)]
         assert await anext(client.watch(Sales.rows)) == [("red", 1), (None, 19.99)]
         assert await client.read(Sales.any_rows) == [("red", 1), (None, 19.99)]

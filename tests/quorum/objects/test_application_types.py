@@ -265,7 +265,8 @@ def returning(kind, value):
 
     give.__annotations__ = {"return": kind}
     machine = Replicated(make_dataclass("Giver", [], namespace={"give": command(give)})())
-    (result,) = machine.apply(Entries(1, (1,), (0,), b"\x00", (encode(give),)))
+    payloads = machine.encode_numbering(), encode(give)
+    _, result = machine.apply(Entries(1, (1, 1), (0, 0), bytes(2), payloads))
     return command_of(give).decode_result(succeeded(result))
 
 
@@ -287,12 +288,19 @@ def returning(kind, value):
         (dict[str, int], {1: 1}),
         (int | None, 1.5),
         (Deposit, Withdraw(1)),
-        (Any, Deposit(1)),
         (Any, {1}),
     ],
 )
+def test_a_result_arrives_unchanged_if_its_annotation_names_another_type(kind, value):
+    """A conversion would turn None into "None", and an error would lose what a command took."""
+    assert repr(returning(kind, value)) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [(Any, Deposit(1)), (str, object()), (list, [range(3)])]
+)
 def test_a_result_that_would_arrive_changed_is_an_error(kind, value):
-    """The error says that the command was applied."""
+    """The caller cannot know these classes. The error says that the command was applied."""
     with pytest.raises(AppliedWithoutResult, match=r"annotation.*was applied"):
         returning(kind, value)
 

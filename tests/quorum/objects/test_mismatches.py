@@ -17,8 +17,10 @@ from pydantic import BaseModel
 from benchmarks.raft.cluster import free_ports
 from quorum import Replicated, SnapshotFailed, blocking, command
 from quorum.cli.app import main
+from quorum.core.messages import Entries
+from quorum.machine.state_machine import WithoutResult
 from quorum.metrics import ServerCollector
-from quorum.objects.commands import CommandMethod
+from quorum.objects.commands import CommandMethod, command_of, encode
 from quorum.objects.object_graph import DEPTH_MAX, difference
 
 
@@ -56,6 +58,10 @@ class Shop:
     @command
     def drop_last(self) -> None:
         self.orders.pop()
+
+    @command
+    def take_last(self) -> Order:
+        return self.orders.pop()
 
     def listing(self) -> list[Order]:
         return self.orders
@@ -109,6 +115,60 @@ def test_the_order_of_a_set_in_a_list_field_is_not_compared():
     one, other = Replicated(kind()), Replicated(kind())
     one.state.values, other.state.values = {0, 8}, {8, 0}
     assert one.state_digest() == other.state_digest()
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_a_command_returns_an_order_with_a_float_in_its_decimal_field(is_remote, tmp_path):
+    """The order has left the state, so an error instead of the result would lose it."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    with (
+        blocking.serve(Shop(), directory=tmp_path, listen=address) as replica,
+        blocking.connect(address) as client,
+    ):
+        shop = client if is_remote else replica
+        shop.do(Shop.place_badly, supported=True)
+        assert repr(shop.do(Shop.take_last)) == "Order(total=0.5)"
+
+
+def last_result(machine, *payloads):
+    count = len(payloads)
+    return machine.apply(Entries(1, (1,) * count, (0,) * count, bytes(count), payloads))[-1]
+
+
+def test_a_mismatched_result_is_refused_while_a_server_may_run_release_0_4():
+    """That server refuses it, and the comparison would take other results for a fault."""
+    log = encode(Shop.place_badly, supported=True), encode(Shop.take_last)
+    assert isinstance(last_result(Replicated(Shop()), *log), WithoutResult)
+
+
+def test_two_releases_have_the_same_mismatched_result():
+    """The newer one leaves its new field out during a rollout, as it does in other results."""
+
+    def release(*new_fields):
+        order = make_dataclass("Order", [("total", Decimal), *new_fields])
+
+        def place(_self):
+            return order(0.5)
+
+        place.__annotations__["return"] = order
+        return make_dataclass("Till", [], namespace={"place": command(place)})
+
+    old, new = release(), release(("note", str, ""))
+    log = Replicated(old()).encode_schema(numbering=True), encode(old.place)
+    result = last_result(Replicated(new()), *log)
+    assert result == last_result(Replicated(old()), *log)
+    assert repr(command_of(old.place).decode_result(result)) == "Order(total=0.5)"
+    assert repr(command_of(new.place).decode_result(result)) == "Order(total=0.5, note='')"
+
+
+def test_a_client_that_lacks_the_class_of_a_mismatched_value_says_so():
+    """`do` turns this error into `AppliedWithoutResult`."""
+
+    def take_last(_self) -> int: ...
+
+    answer = command_of(Shop.take_last).encode_answer(GiftOrder(Decimal(1), "hi"))
+    with pytest.raises(TypeError, match="use the same class as the servers"):
+        CommandMethod(take_last, "take_last").client_result(answer)
 
 
 def wait_until(condition):

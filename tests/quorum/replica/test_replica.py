@@ -55,9 +55,9 @@ class Counter:
 
     @command
     def hoard(self, size: int) -> bytes:
-        """Return an oversized result, or one that contradicts the annotation."""
+        """Return an oversized result, or one of a class that is not supported."""
         self.total += 1
-        return bytes(size) if size else None  # type: ignore[return-value]
+        return bytes(size) if size else object()  # type: ignore[return-value]
 
     def above(self, limit: int) -> bool:
         """Answer a query without changing the state."""
