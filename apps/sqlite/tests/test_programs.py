@@ -67,6 +67,16 @@ def test_a_server_that_cannot_start_says_why(tmp_path):
             pytest.fail("the block has begun")
 
 
+def test_no_empty_cluster_is_founded_within_the_directory_of_a_server(tmp_path):
+    """The guide of 0.4 has its directory where today's guide has the folder around it."""
+    with quorum_sqlite.serve(directory=tmp_path), closing(sqlite3.connect(tmp_path)) as db:
+        db.execute("CREATE TABLE orders (item)")
+    opening = quorum_sqlite.serve(directory=tmp_path / "server", database=tmp_path / "db.sqlite3")
+    with pytest.raises(ChildProcessError, match="already has the data of a server"), opening:
+        pytest.fail("the block has begun")
+    assert not (tmp_path / "server").exists()
+
+
 def test_under_gevent_the_error_names_the_command_that_works(tmp_path, monkeypatch):
     """Only `serve` needs trio in the application's process."""
     monkey = SimpleNamespace(is_module_patched=lambda _: True)

@@ -122,7 +122,7 @@ async def _finish_transactions(machine: PagesAndSchedules, transactions: OpenTra
 
 
 def check_directory(directory: Path) -> None:
-    """Refuse a database of another kind, before anything in it is changed."""
+    """Refuse a directory with which the user's data would seem to be gone, and change nothing."""
     if directory.is_file():
         raise quorum.ConfigError(
             f"{directory} is a file, but the server needs a directory. SQLite creates such a file "
@@ -135,13 +135,19 @@ def check_directory(directory: Path) -> None:
             "`quorum backup save` and `quorum sqlite export` of 0.3, start this server with an "
             "empty directory, and load the file with `quorum-sqlite import`"
         )
+    outer = directory.absolute().parent
+    if (outer / "state" / "database").exists() and not any(directory.glob("*")):
+        raise quorum.ConfigError(
+            f"{directory} is new, but {outer} already has the data of a server. Give {outer} as "
+            "the directory, and keep the database's file outside of it"
+        )
 
 
 def _prepare_name(database: Path, directory: Path) -> None:
     if database.is_dir() or database.resolve().is_relative_to(directory.resolve()):
         raise quorum.ConfigError(
             f"the database {database} must be a file outside of the server's directory, so that it "
-            "stays when that directory is replaced: choose another name for one of them"
+            "stays when that directory is replaced: choose another place for the file"
         )
     create_marker(database.resolve())
 
