@@ -164,7 +164,8 @@ def test_two_releases_have_the_same_mismatched_result():
 def test_a_client_that_lacks_the_class_of_a_mismatched_value_says_so():
     """`do` turns this error into `AppliedWithoutResult`."""
 
-    def take_last(_self) -> int: ...
+    def take_last(_self) -> int:
+        return 0
 
     answer = command_of(Shop.take_last).encode_answer(GiftOrder(Decimal(1), "hi"))
     with pytest.raises(TypeError, match="use the same class as the servers"):
