@@ -178,6 +178,24 @@ def test_readiness_metrics_and_backups_are_those_of_quorum(tmp_path):
         assert quorum_command(["backup", "save", listen, backup]) == 0
 
 
+def test_a_recovered_founder_starts_with_the_settings_of_its_grown_cluster(tmp_path):
+    """It is alone again, as it was founded, but its settings now list a server that is lost."""
+    alone = {"ann": address()}
+    with (
+        quorum_sqlite.serve(directory=tmp_path, members=alone, name="ann"),
+        closing(sqlite3.connect(tmp_path, timeout=PATIENCE)) as db,
+    ):
+        db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+    assert quorum_command(["recover", str(tmp_path), "--members", "ann", "--yes"]) == 0
+
+    with (
+        quorum_sqlite.serve(directory=tmp_path, members=alone | {"bob": address()}, name="ann"),
+        closing(sqlite3.connect(tmp_path, timeout=PATIENCE)) as db,
+    ):
+        db.executescript("INSERT INTO t VALUES (2)")
+        assert db.execute("SELECT * FROM t").fetchall() == [(1,), (2,)]
+
+
 def test_the_demo_loses_no_order():
     """A Django site under gunicorn goes through a migration and the loss of its leader."""
     command = [sys.executable, str(ROOT / "apps" / "sqlite" / "examples" / "demo.py")]

@@ -41,6 +41,7 @@ from attrs import evolve, frozen
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
+from quorum.core.extensions.lineage import first_index_of
 from quorum.core.log import Log
 from quorum.core.messages import Kind, Members, NodeId, SnapshotMark
 from quorum.errors import AlreadyFounded, DiskFull, StorageError
@@ -360,7 +361,9 @@ class JournalFiles:
         stored = Log(recovered.mark, recovered.entries, recovered.base_term).members
         if (asked.voters, asked.learners) == (stored.voters, stored.learners):
             return
-        if (founded.voters, founded.learners) != (stored.voters, stored.learners):
+        # A recovery sets the members anew, even if it happens to leave just the founders.
+        is_recovered = first_index_of(stored.cluster_id) > 0
+        if is_recovered or (founded.voters, founded.learners) != (stored.voters, stored.learners):
             if asked.everyone:
                 _warn_members_ignored(self._layout.node, asked, stored)
             return

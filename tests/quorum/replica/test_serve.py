@@ -13,6 +13,7 @@ import trio
 from benchmarks.raft.cluster import free_ports
 from quorum import Config, ConfigError, StorageError, aio, blocking, serve
 from quorum.batteries import Counter
+from quorum.cli.app import main
 from quorum.errors import AlreadyFounded
 from quorum.health import check
 from quorum.storage.journal_storage import JournalStorage
@@ -67,6 +68,21 @@ def test_a_first_start_with_wrong_members_can_be_corrected(environment, tmp_path
         counter.do(Counter.add, 1)
     with pytest.raises(AlreadyFounded, match="change them by"):
         blocking.serve(Counter(), members="ann=127.0.0.1:0,bob=127.0.0.1:1").open()
+
+
+def test_a_recovered_founder_starts_with_the_settings_of_its_grown_cluster(
+    environment, tmp_path, caplog
+):
+    """It is alone again, as it was founded, but its settings now list the servers that are lost."""
+    with blocking.serve(Counter()) as counter:
+        counter.do(Counter.add, 1)
+    assert 0 == main(["recover", str(tmp_path / "ann"), "--members", "ann", "--yes"])
+
+    for expected in (2, 3):  # the second start is from a snapshot
+        with blocking.serve(Counter(), members="ann=127.0.0.1:0,bob=127.0.0.1:1") as counter:
+            assert expected == counter.do(Counter.add, 1)
+            counter.server.take_snapshot()
+    assert 2 == caplog.text.count("ann ignores the bootstrap members ann, bob")
 
 
 @pytest.mark.parametrize("setting", ["name", "directory", "members"])
