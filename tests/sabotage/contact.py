@@ -8,7 +8,7 @@ from tests.sabotage.rows import Scenario, Seeds, broken
 
 
 @broken(
-    Seeds("Liveness"),
+    Seeds("Liveness", first=74),
     Scenario("identity", "large_messages_to_a_new_disk_do_not_keep_the_lost_one_alive"),
 )
 def follower_contact_by_name(patch):

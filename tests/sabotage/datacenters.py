@@ -21,15 +21,15 @@ from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken
 
 
-def across(promises: str) -> RegistryRuns:
+def across(promises: str, first: int = 0) -> RegistryRuns:
     """Return a watcher that simulates two data centres and expects one of these violations."""
-    return RegistryRuns(promises, datacenters=2)
+    return RegistryRuns(promises, first, datacenters=2)
 
 
 # --- isolation between data centres ---
 
 
-@broken(across("Crosstalk"))
+@broken(across("Crosstalk", first=1))
 def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
     """Binds gossip to the cluster's name alone, so that one wrong address mixes the pools."""
     for name in ("pool", "pool_wan"):

@@ -87,7 +87,7 @@ def session_expires_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(sessions_table, "GRACE_FACTOR", 0.5)
 
 
-@broken(RegistryRuns("TTL", first=5))
+@broken(RegistryRuns("TTL", first=9))
 def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
     """A server answers a renewal, and goes on counting from when the session began."""
     patch.setattr(LeaseClock, "renew", lambda *_, **__: True)
@@ -189,7 +189,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ChangeLog, "since", sabotaged)
 
 
-@broken(RegistryRuns("Order|Copy|Convergence"))
+@broken(RegistryRuns("Order|Copy|Convergence", first=1))
 def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
     """A server treats its history as complete after it has restored a snapshot."""
     restore_end = ServiceTable.restore_end
@@ -239,7 +239,7 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(RegistryRuns("Lost|Zombie"))
+@broken(RegistryRuns("Lost|Zombie", first=1))
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     """The agent never compares its registrations with the catalog."""
 
@@ -409,7 +409,7 @@ def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
 # --- the promise of `do`, and the leader's work ---
 
 
-@broken(RegistryRuns("Once|Linearizability"))
+@broken(RegistryRuns("Once|Linearizability", first=5))
 def repetition_applied_again(patch: pytest.MonkeyPatch) -> None:
     """The leader appends commands without their sessions."""
     datacenters.drop_envelopes(patch)

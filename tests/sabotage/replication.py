@@ -127,7 +127,7 @@ def conflict_kept(patch):
     patch.setattr(Log, "agreement", lambda log, entries: min(entries.last, log.last_index))
 
 
-@broken(Seeds(LOGS + "|Liveness|Cluster clock", {"faults": CRASHES, "steps": 800}))
+@broken(Seeds(LOGS + "|Liveness|Cluster clock", {"faults": CRASHES, "steps": 800}, first=15))
 def consistency_unchecked(patch):
     """A server accepts entries whatever comes before them."""
     handle = replication.on_append_entries
