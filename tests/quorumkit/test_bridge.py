@@ -31,6 +31,7 @@ from quorumkit.bridge.from_threads import (
 )
 from quorumkit.bridge.from_threads import open_facade as threads_entered
 from quorumkit.bridge.portal import interrupted, not_started, open_portal
+from quorumkit.nursery import background_tasks
 
 PATIENCE = 30.0
 
@@ -91,12 +92,9 @@ class Manager:
     async def open(self):
         self.steps.append("entered")
         try:
-            async with trio.open_nursery() as nursery:
+            async with background_tasks() as nursery:
                 nursery.start_soon(self.fail)
                 yield trio.lowlevel.current_task()
-                nursery.cancel_scope.cancel()
-        except* OSError:
-            raise OSError("the disk is full") from None
         finally:
             await trio.lowlevel.checkpoint_if_cancelled()
             self.steps.append("left")
@@ -114,7 +112,7 @@ class Manager:
             await self.broken.wait()
         else:
             await trio.sleep(self.fails_after)
-        raise OSError
+        raise OSError("the disk is full")
 
 
 async def number(value):

@@ -57,6 +57,7 @@ from quorum.trio.server import (
     refuse_if_outvoted,
 )
 from quorumkit.bridge.callers import Facade
+from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
 from quorumkit.waiting_room import WaitingRoom
@@ -356,8 +357,8 @@ class Service:
                 async with trio.open_nursery() as nursery:
                     for each in asked:
                         nursery.start_soon(answer_at_once, *each)
-            except* ProtocolError as errors:
-                raise errors.exceptions[0] from None
+            except ExceptionGroup as errors:  # `except*` would wrap it again before Python 3.11.4
+                raise first_error(errors) from None
             return
         began = answers.clock()
         for each in asked:

@@ -388,6 +388,23 @@ async def test_an_answer_does_not_wait_for_a_later_query_of_its_batch(tmp_path, 
     assert sorted(outcomes) == [False, True]
 
 
+async def test_a_batch_whose_replies_pile_up_is_repeated(tmp_path, monkeypatch, caplog):
+    """The server closes the connection, and the callers get their results, not its error."""
+    flush, errors = Answers.flush, [quorum.ProtocolError("too many replies")]
+
+    async def flush_or_refuse(answers):
+        if errors:
+            raise errors.pop()
+        await flush(answers)
+
+    async with sales(tmp_path) as (_, client):
+        monkeypatch.setattr(Answers, "flush", flush_or_refuse)
+        outcomes = await together((client.read, Sales.rows), (client.read, Sales.rows))
+
+    assert outcomes == [[("red", 1)]] * 2
+    assert "closes the connection from a client: too many replies" in caplog.text
+
+
 def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone():
     """The trio thread is busy meanwhile, so all arrive together, and so does the cancellation."""
 
