@@ -26,7 +26,9 @@ from quorum.batteries import Dict, LeaseLost, Lock, hold
 from quorum.health import check
 
 PAUSE_SECONDS = 0.5
-"""Keeps the state small: a large one is compared rarely, and a restarted server waits for that."""
+SALES_PER_PAUSE = 400
+"""A writer pauses once more for each so many sales. That keeps the state small, also if a busy
+machine drags the test out: a large state is compared rarely, and the test waits for comparisons."""
 WRITERS = 2
 """Tasks that write in each process. Their calls are sometimes sent together."""
 RAFT = quorum.Config(heartbeat=0.2, election_timeout=2.0, disk_grace=30.0)
@@ -218,9 +220,10 @@ async def sell(user: User) -> int:
 
 
 async def write(user: User) -> None:
-    await sell(user)
+    sales = await sell(user)
     await user.set_price(item := next(items))
     report("priced", item)
+    await trio.sleep(PAUSE_SECONDS * sales / SALES_PER_PAUSE)
 
 
 async def write_under_lock(user: User) -> None:
