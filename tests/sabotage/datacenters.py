@@ -58,7 +58,7 @@ def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
 # --- forwarding ---
 
 
-@broken(across("Once"))
+@broken(across("Once", first=2))
 def write_sent_again(patch: pytest.MonkeyPatch) -> None:
     """The leader appends commands without their sessions, so a repetition is applied again."""
     drop_envelopes(patch)
