@@ -351,7 +351,7 @@ def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
     """The command that should repeat it may not fail."""
 
     async def raising(client):
-        await trio.sleep(random.random())
+        await trio.sleep(random.random() / 10)  # so short that each run reaches 20
         await client.propose(b"1")
         assert await client.read(lambda counter: counter.total) < 20
 
