@@ -25,3 +25,4 @@ from quorum.batteries.lock import Token as Token
 from quorum.batteries.lock import hold as hold
 from quorum.batteries.schedules import Schedules as Schedules
 from quorum.batteries.value import Value as Value
+from quorum.objects.table import Table as Table

@@ -10,7 +10,7 @@ from attrs import define, field
 
 from quorum import Client, Replica, command
 from quorum.batteries.sizes import fits_into_result, size_in_result
-from quorum.objects.key_lookups import key_lookup
+from quorum.objects.topics import note_change, note_read, tracked
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers, is_blocking
@@ -49,11 +49,14 @@ class Dict(Generic[K, V]):
     @command
     def put(self, key: K, value: V) -> None:
         """Set a key's value."""
+        note_change(self, key)
         self.items[key] = value
 
     @command
     def update(self, items: dict[K, V]) -> None:
         """Set several keys atomically."""
+        for key in items:
+            note_change(self, key)
         self.items.update(items)
 
     @command
@@ -61,17 +64,20 @@ class Dict(Generic[K, V]):
         """Compare and set: store the value if the key has `old` (None: absent); True if stored."""
         if self.items.get(key) != old:
             return False
+        note_change(self, key)
         self.items[key] = new
         return True
 
     @command
     def pop(self, key: K) -> V | None:
         """Remove a key; return its value, or None if it was not there."""
+        note_change(self, key)
         return self.items.pop(key, None)
 
-    @key_lookup
+    @tracked
     def get(self, key: K) -> V | None:
         """Return a key's value, or None."""
+        note_read(self, key)
         return self.items.get(key)
 
     def keys(self) -> list[K]:
@@ -86,8 +92,9 @@ class Dict(Generic[K, V]):
         """Return all keys with their values."""
         return dict(self.items)
 
-    @key_lookup
+    @tracked
     def __contains__(self, key: K) -> bool:
+        note_read(self, key)
         return key in self.items
 
     def __len__(self) -> int:
@@ -104,6 +111,7 @@ class Set(Generic[V]):
     @command
     def add(self, item: V) -> bool:
         """Add an item; return whether it is new."""
+        note_change(self, item)
         is_new = item not in self.items
         self.items[item] = None
         return is_new
@@ -111,6 +119,7 @@ class Set(Generic[V]):
     @command
     def discard(self, item: V) -> bool:
         """Remove an item; return whether it was there."""
+        note_change(self, item)
         was_there = item in self.items
         self.items.pop(item, None)
         return was_there
@@ -119,8 +128,9 @@ class Set(Generic[V]):
         """Return all items, in the order in which they were added."""
         return list(self.items)
 
-    @key_lookup
+    @tracked
     def __contains__(self, item: V) -> bool:
+        note_read(self, item)
         return item in self.items
 
     def __len__(self) -> int:

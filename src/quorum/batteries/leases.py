@@ -21,7 +21,7 @@ from attrs import define, evolve, field, frozen
 
 from quorum import NOW, Expiring, Moment, QuorumError, command
 from quorum.batteries.sizes import size_of
-from quorum.objects.key_lookups import key_lookup
+from quorum.objects.topics import note_change, note_read, tracked
 
 V = TypeVar("V")
 
@@ -121,9 +121,10 @@ class Leases(Expiring, Generic[V]):
         """Delete all keys that begin with `prefix`, and return their number."""
         return sum(self.delete(key, at=at) for key in self.items(prefix))
 
-    @key_lookup
+    @tracked
     def get(self, key: str) -> Lease[V] | None:
         """Return what is stored under a key."""
+        note_read(self, key)
         return self.keys.get(key)
 
     def items(self, prefix: str = "") -> dict[str, Lease[V]]:
@@ -177,11 +178,13 @@ class Leases(Expiring, Generic[V]):
     def _store(self, key: str, lease: Lease[V]) -> None:
         if key in self.keys:
             self._pop(key)
+        note_change(self, key)
         self.keys[key] = lease
         if lease.expires is not None:
             insort(self.deadlines, (lease.expires, key))
 
     def _pop(self, key: str) -> Lease[V]:
+        note_change(self, key)
         lease = self.keys.pop(key)
         if lease.expires is not None:
             del self.deadlines[bisect_left(self.deadlines, (lease.expires, key))]

@@ -51,7 +51,7 @@ from quorum import (
     command,
 )
 from quorum.log import log_event
-from quorum.objects.key_lookups import key_lookup
+from quorum.objects.topics import note_change, note_read, tracked
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers
@@ -281,23 +281,28 @@ class Locks:
         self._delete_if_free(name)
         return True
 
-    @key_lookup
+    @tracked
     def is_free(self, name: str) -> bool:
         """See `Lock.is_free`."""
+        note_read(self, name)
         return name not in self.held
 
-    @key_lookup
+    @tracked
     def is_turn_of(self, name: str, ticket: int) -> bool:
         """See `Lock.is_turn_of`."""
+        note_read(self, name)
         return name not in self.held or self.held[name].is_turn_of(ticket)
 
     def _lock_for(self, name: str, at: Moment) -> Lock:
         """Delete the locks that have expired. Return this one, which is created if necessary."""
         for expired in [each for each, lock in self.held.items() if lock._has_expired(at)]:  # noqa: SLF001 - of this module
+            note_change(self, expired)
             del self.held[expired]
+        note_change(self, name)
         return self.held.setdefault(name, Lock(recovered_at=self.recovered_at))
 
     def _delete_if_free(self, name: str) -> None:
+        note_change(self, name)
         if self.held[name].is_free():
             del self.held[name]
 

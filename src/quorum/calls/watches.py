@@ -1,12 +1,12 @@
 """Finds out which watches of a replicated object have a new result, at a bounded cost.
 
-The library cannot see what a method reads or changes, so it runs the queries again after commands.
-Three rules keep that cheap. They may delay a result, but never lose the last one.
+A server runs the queries again after commands. Three rules keep that cheap. They may delay a
+result, but never lose the last one.
 
 1. Equal watches share one run. Their callers sleep until the result differs.
 2. The watches of one function form a *group*, which has one task. The groups divide `TIME_SHARE`
    equally, and each rests when it has used its part. So a costly query does not hold up the others.
-3. A watch of one key of a battery is skipped while that key has the same object; see `key_lookups`.
+3. A watch that has read topics is skipped until one of them changes; see `objects.listeners`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 from contextlib import suppress
 from contextvars import Context
-from operator import eq
+from itertools import count
+from operator import attrgetter, eq
 from threading import current_thread, main_thread
 from typing import Any, Final, NamedTuple
 
@@ -24,9 +25,9 @@ from attrs import define, field
 from quorum.calls.queries import Query, QueryRunner
 from quorum.core.messages import Index
 from quorum.errors import QuorumError
-from quorum.objects.key_lookups import is_key_lookup, never_changes
+from quorum.objects.listeners import Listener, returns_table
 from quorum.objects.large_results import digest_of_answer, is_large
-from quorum.objects.replicated_object import part_of
+from quorum.objects.topics import EVERYTHING, Topic, noting_reads
 from quorum.trio.server import loop_of
 
 TIME_SHARE: Final = 0.25
@@ -74,15 +75,15 @@ class _SharedWatch:
     """A query with its arguments, its last result, and the callers that wait for another one."""
 
     query: Query
+    number: int = field(factory=count().__next__)
+    """Rises with each new watch."""
     last: Update = _NO_RESULT
     callers: dict[_Caller, None] = field(factory=dict)
     new_callers: dict[_Caller, None] = field(factory=dict)
     """Those of the callers that are not known to have the `last` result."""
     used_at: float = 0.0
-    stored: Any = _UNKNOWN
-    """For a key lookup: the very object that it has found at the last run."""
-    other_changes: int | None = None
-    """If that object is mutable: `Replicated.changes_outside` at the last run."""
+    topics: set[Topic] = field(factory=set)
+    """What the last run has read, until any of it changes. Empty if the watch is awake."""
 
     async def compare_in_thread(self, update: Update) -> Update:
         """Compare a large copy with the earlier ones, and return the update to `publish`.
@@ -130,7 +131,7 @@ class _SharedWatch:
 
     def give_up(self) -> None:
         """Let each caller run the query itself, and so get an error of its own."""
-        self.last, self.stored = _NO_RESULT, _UNKNOWN
+        self.last = _NO_RESULT
         for caller in list(self.callers):
             self.release(caller)
 
@@ -169,8 +170,7 @@ class Watches:
             with suppress(QuorumError):  # the server has stopped
                 await self._groups[name].run()
         finally:
-            for watch in self._groups.pop(name).watches.values():
-                watch.give_up()
+            self._groups.pop(name).close()
 
 
 class _Group:
@@ -178,9 +178,14 @@ class _Group:
 
     def __init__(self, runner: QueryRunner, first: Query, groups: dict[Hashable, _Group]) -> None:
         self._runner, self._server, self._machine = runner, runner.server, runner.machine
-        self._path, self._groups = first.path, groups
-        self._is_lookup = is_key_lookup(first.function) and not runner.machine.in_thread
+        self._groups = groups
         self.watches: dict[Hashable, _SharedWatch] = {}
+        self._awake: set[_SharedWatch] = set()
+        """The watches that any entry may concern. All others sleep until a topic changes."""
+        self._sleepers: dict[Topic, set[_SharedWatch]] = {}
+        self._listener = Listener(first.path, first.function, self._machine.state)
+        if not (self._machine.in_thread or returns_table(first.function)):
+            self._machine.listeners.add(self._listener)
         self._idle = trio.CancelScope()
         """Cancelled to make the task look at its watches without a new entry."""
         self._now = trio.lowlevel.current_clock().current_time
@@ -192,10 +197,11 @@ class _Group:
         watch.callers[caller] = watch.new_callers[caller] = None
         try:
             last = watch.last
-            if self._outdated([watch]) or (
+            if self._is_outdated(watch) or (
                 last.answer is _UNKNOWN and last.fingerprint != caller.seen
             ):
-                watch.last, watch.stored = last._replace(applied=-1), _UNKNOWN
+                watch.last = last._replace(applied=-1)
+                self._wake(watch)
                 self._idle.cancel()
             else:
                 watch.offer(caller, last._replace(applied=self._server.applied_index))
@@ -209,17 +215,26 @@ class _Group:
             began = self._now()
             while self._now() < began + UNUSED_SECONDS:
                 await self._run_round(deadline=began + UNUSED_SECONDS)
-            self.watches = {
-                key: each
-                for key, each in self.watches.items()
-                if each.callers or each.used_at > began
-            }
+            for key, watch in list(self.watches.items()):
+                if not watch.callers and watch.used_at <= began:
+                    self._wake(watch)
+                    self._awake.remove(watch)
+                    del self.watches[key]
+
+    def close(self) -> None:
+        """Stop listening, and release all callers."""
+        self._machine.listeners.discard(self._listener)
+        for watch in self.watches.values():
+            watch.give_up()
 
     async def _run_round(self, deadline: float) -> None:
         """Run the outdated queries, and wait for a reason to do so again."""
         index, began = self._server.applied_index, self._now()
         self._idle = trio.CancelScope(deadline=deadline)
-        for watch in self._outdated([each for each in self.watches.values() if each.callers]):
+        self._wake_changed()
+        due = [each for each in self._awake if each.callers and self._is_outdated(each)]
+        # The order of a set depends on addresses in memory, but a simulation must be repeatable.
+        for watch in sorted(due, key=attrgetter("number")):
             try:
                 await self._refresh(watch)
             except Exception:  # noqa: BLE001 - the query is the application's code
@@ -233,35 +248,44 @@ class _Group:
         with self._idle:
             await self._server.wait_applied(index + 1)
 
-    def _outdated(self, watches: list[_SharedWatch]) -> list[_SharedWatch]:
-        """Return the watches whose result may have changed since their last run."""
-        if not self._is_lookup:
-            index = self._server.applied_index
-            return [each for each in watches if each.last.applied != index]
-        try:
-            part = part_of(self._machine.state, self._path)
-            unchanged = None, self._machine.changes_outside(self._path)
-            return [
-                each
-                for each in watches
-                if each.other_changes not in unchanged
-                or each.stored is not (it := each.query).function(part, *it.args, **it.kwargs)
-            ]
-        except Exception:  # noqa: BLE001 - the run of the faulty watch raises it again
-            return watches
+    def _is_outdated(self, watch: _SharedWatch) -> bool:
+        """Return whether the result may have changed since the last run."""
+        if watch.topics:
+            return not watch.topics.isdisjoint(self._listener.changed)
+        return watch.last.applied != self._server.applied_index
 
     async def _refresh(self, watch: _SharedWatch) -> None:
         query, index = watch.query, self._server.applied_index
-        watch.stored = _UNKNOWN
-        answer = await self._runner.answer(query)
+        with noting_reads() as topics:
+            answer = await self._runner.answer(query)
         update = Update(index, answer, digest_of_answer(answer) if query.encode else [answer])
         if query.encode is None and is_large(answer):
             update = await watch.compare_in_thread(update)
         watch.publish(update)
-        if self._is_lookup and index == self._server.applied_index:
-            watch.stored = query.run(self._machine.state)
-            changes = self._machine.changes_outside(self._path)
-            watch.other_changes = None if never_changes(watch.stored) else changes
+        # A caller that is still new has come during the run, and needs the result of a later one.
+        if topics and not watch.new_callers and self._listener in self._machine.listeners:
+            self._put_to_sleep(watch, {EVERYTHING, *topics})
+
+    def _put_to_sleep(self, watch: _SharedWatch, topics: set[Topic]) -> None:
+        self._awake.remove(watch)
+        watch.topics = topics
+        for topic in topics:
+            self._sleepers.setdefault(topic, set()).add(watch)
+
+    def _wake_changed(self) -> None:
+        """Wake the watches whose topics have changed since the last round began."""
+        for topic in self._listener.changed:
+            for watch in list(self._sleepers.get(topic, ())):
+                self._wake(watch)
+        self._listener.changed.clear()
+
+    def _wake(self, watch: _SharedWatch) -> None:
+        for topic in watch.topics:
+            self._sleepers[topic].remove(watch)
+            if not self._sleepers[topic]:
+                del self._sleepers[topic]
+        watch.topics = set()
+        self._awake.add(watch)
 
     async def _rest(self, began: float) -> float:
         """Sleep if the work since `began` exceeds this group's share. Return the new time."""

@@ -41,6 +41,7 @@ from quorum.objects.records import filled
 from quorum.objects.running import NOW, RUNNING, Moment, is_served
 from quorum.objects.schema import Schema
 from quorum.objects.shared_objects import share, shared_places
+from quorum.objects.transactions import in_transaction
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
 from quorumkit.functions import is_deferred, signature_of
@@ -452,8 +453,8 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
                 f"servers would never see the change: write `replica.do({known}, ...)`"
             )
         if running is not None and known.moment is not None:
-            return known.call_within(running.moment, self, args, kwargs)
-        return known.method(self, *args, **kwargs)
+            return in_transaction(known.call_within, running.moment, self, args, kwargs)
+        return in_transaction(known.method, self, *args, **kwargs)
 
     return guarded
 

@@ -98,6 +98,18 @@ def field_hint(annotation: Any, name: str) -> Any:
     return filled(field_hints(kind).get(name, Any), held)
 
 
+def types_in(*annotations: Any) -> list[Any]:
+    """Return these types, those of their arguments and fields, and so on, each of them once."""
+    found = list(annotations)
+    for annotation in found:  # the list grows meanwhile
+        kind = get_origin(annotation) or annotation
+        inner = [meaning_of(annotation), *get_args(annotation)]
+        if isinstance(kind, type):
+            inner += (field_hint(annotation, name) for name in field_names(kind) or ())
+        found += (each for each in inner if each not in found)
+    return found
+
+
 def frozen_without_init(kind: Any) -> list[str]:
     """Return the fields of a frozen class that have `init=False`, so that nothing can set them."""
     names = [

@@ -30,7 +30,6 @@ this replica diverge.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import cached_property, lru_cache, partial
@@ -70,12 +69,15 @@ from quorum.objects.commands import (
 )
 from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
-from quorum.objects.key_lookups import is_battery
+from quorum.objects.listeners import Listener
 from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types, with_number
-from quorum.objects.records import field_hints
+from quorum.objects.records import types_in
 from quorum.objects.running import IN_QUERY, Moment, Running, context_of
+from quorum.objects.table import check_rows
+from quorum.objects.topics import APPLICATION, EVERYTHING, Topic
+from quorum.objects.transactions import in_transaction
 from quorum.objects.translation import Untranslatable
 
 S = TypeVar("S")
@@ -121,8 +123,9 @@ class Replicated(StateMachine, Generic[S]):
         self._initial = state
         self.changes = 0
         """Counts the commands, migrations and snapshots that have reached the object here."""
-        self._calls: Counter[Path] = Counter()
-        """Counts the commands of each part."""
+        self.listeners: set[Listener] = set()
+        """They hear what each run of commands has changed."""
+        self._changed: set[Topic] = set()
         self.state_type = _generic_class(state)
         """The object's class with its type arguments, which a restored object does not know."""
         self.active = 1
@@ -145,6 +148,7 @@ class Replicated(StateMachine, Generic[S]):
             schemas[name] = command.arguments_schema
             schemas[result_key(name)] = command.result_schema
         self._snapshots = ObjectSnapshots(state, self.state_type, schemas)
+        check_rows(self.state_type)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
         self._encoded_schemas = encode_schemas(self.schemas)
@@ -205,10 +209,6 @@ class Replicated(StateMachine, Generic[S]):
         finally:
             IN_QUERY.reset(token)
 
-    def changes_outside(self, path: Path) -> int:
-        """Return `changes` without the commands of the battery at this path; see `key_lookups`."""
-        return self.changes - (self._calls[path] if is_battery(part_of(self.state, path)) else 0)
-
     def holds(self, target: object) -> bool:
         """Return whether this is the object or one of its parts, now or before a snapshot."""
         states = (self.state, self._initial)
@@ -259,15 +259,10 @@ class Replicated(StateMachine, Generic[S]):
     @property
     def uses_moments(self) -> bool:
         """True if a command takes a `Moment`, so that the state may depend on the time."""
-        kinds = [self.state_type, *(type(part_of(self._initial, path)) for path in self.paths)]
-        for kind in kinds:  # the list grows meanwhile, so it finds a `dict[str, Lock]` too
-            origin, inner = get_origin(kind) or kind, list(get_args(kind))
-            if isinstance(origin, type) and field_names(origin) is not None:
-                if any(each.moment for each in _marked_methods(origin).values()):
-                    return True
-                inner += field_hints(origin).values()
-            kinds += [each for each in inner if each not in kinds]
-        return False
+        parts = (type(part_of(self._initial, path)) for path in self.paths)
+        kinds = (get_origin(kind) or kind for kind in types_in(self.state_type, *parts))
+        records = (kind for kind in kinds if isinstance(kind, type) and field_names(kind) is not None)
+        return any(each.moment for kind in records for each in _marked_methods(kind).values())
 
     @property
     def is_active(self) -> bool:
@@ -294,6 +289,7 @@ class Replicated(StateMachine, Generic[S]):
         # Before the numbering, the entry may be one that 0.4 has applied without a `Moment`.
         index, stamp = VERSION_ENTRY.get() if self.number else (0, 0)
         self._migrate(self.state, self._next_moment(index, stamp), version)
+        self._announce({EVERYTHING})
 
     def rehearsal(self, version: int) -> Callable[[], None] | None:
         """See `StateMachine.rehearsal`."""
@@ -325,13 +321,17 @@ class Replicated(StateMachine, Generic[S]):
         for record in records_in(self.state):
             if method := getattr(record, "_after_recovery", None):
                 context_of(Running(moment)).run(method, moment)
+        self._announce({EVERYTHING})
         if self.schema is not None and not self._snapshots.fits(self.state, self.schema):
             self.schema = None
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Call the methods; return their results as bytes, and those of a batch as `Results`."""
         indexes = range(entries.first, entries.last + 1)
-        return list(map(self._apply_entry, entries.payloads, indexes, entries.stamps))
+        results = list(map(self._apply_entry, entries.payloads, indexes, entries.stamps))
+        self._announce(self._changed)
+        self._changed.clear()
+        return results
 
     def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
@@ -370,6 +370,10 @@ class Replicated(StateMachine, Generic[S]):
 
     # Helpers.
 
+    def _announce(self, topics: set[Topic]) -> None:
+        for listener in self.listeners:
+            listener.hear(topics, self.state)
+
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
             names = {cbor2.loads(call)[0] for call in split_calls(payload) or [payload] if call}
@@ -385,6 +389,7 @@ class Replicated(StateMachine, Generic[S]):
 
     def _install(self, state: S, schema: ActiveSchema | None, number: int) -> None:
         self.state, self.schema, self._former, self.number = state, schema, None, number
+        self._announce({EVERYTHING})
         self.changes += 1
 
     def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
@@ -398,6 +403,7 @@ class Replicated(StateMachine, Generic[S]):
             schema.check_follows(self.schema or self._former)
             if not self.changes and schema.changes(STATE):
                 self.state = self._snapshots.with_recorded_defaults(self.state, schema)
+                self._announce({EVERYTHING})
             self.changes += 1
             self.schema, self._former = schema, None
         return schema
@@ -473,14 +479,18 @@ class Replicated(StateMachine, Generic[S]):
             return b""
         self.changes += 1
         (path, command, attribute), arguments = self._read_call(name, plain, schema, index)
-        self._calls[path] += 1
         moment = self._next_moment(index, stamp)
         if command.moment is not None:
             arguments[command.moment] = moment
         encode_result = partial(self._encode_result, name, command)
-        context = context_of(Running(moment, len(payload), encode_result))
+        changed = self._changed if self.listeners else None
+        context = context_of(Running(moment, len(payload), encode_result, changed))
         try:
-            result = context.run(getattr(part_of(self.state, path), attribute), **arguments)
+            part = part_of(self.state, path)
+            if changed is not None and not type(part).__module__.startswith("quorum."):
+                changed.add(APPLICATION)
+            # The command is a transaction by itself, but a decorator around it may raise, too.
+            result = context.run(in_transaction, getattr(part, attribute), **arguments)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
             return failure_of(error)
         return encode_result(result)

@@ -7,7 +7,7 @@ in the log, so the other servers would never see it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Any, Final, NamedTuple
@@ -51,6 +51,8 @@ class Running(NamedTuple):
     """The size of the call in the log."""
     encode_result: Callable[[Any], object] = lambda _result: None
     """Encodes a result in the active schema. It returns no bytes object if that is impossible."""
+    changed: set[Hashable] | None = None
+    """Gets the topics that the command changes. None if no watch needs them."""
 
 
 RUNNING: ContextVar[Running | None] = ContextVar("running", default=None)

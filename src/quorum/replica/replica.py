@@ -38,7 +38,7 @@ from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import CommandMethod, Path, command_of, marked
 from quorum.objects.expiring import Expiring
-from quorum.objects.key_lookups import never_changes
+from quorum.objects.listeners import never_changes
 from quorum.objects.large_results import decode_command_result, is_large_answer, is_simulated
 from quorum.objects.object_graph import field_names
 from quorum.objects.replicated_object import Replicated, part_of, with_sessions
