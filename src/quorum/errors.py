@@ -237,11 +237,10 @@ class SnapshotFailed(StorageError):
 
 
 class CorruptJournal(StorageError, ErrorWithOutcome):
-    """Damage that no crash explains. Nothing was changed: restore the file, or replace the server.
+    """Damage that no crash explains. Nothing was changed.
 
-    To replace it run `quorum replace DIRECTORY`, which sets its files aside; then
-    start the server again, and it receives the state from the leader. The attributes repeat the
-    details of the message for programs.
+    Move all files out of the directory and start the server again, which then receives the state
+    from the leader. The attributes repeat the details of the message for programs.
     """
 
     outcome = _FILES_UNCHANGED
@@ -275,4 +274,13 @@ def describe_loss(names: tuple[str, ...]) -> str:
         f"a majority has lost its data: the data directories of {', '.join(names)} are new, so no "
         f"leader can be elected. Start them with their old directories, or stop all servers and "
         f"run `quorum recover` on the survivor with the newest log"
+    )
+
+
+def how_to_rejoin(directory: object) -> str:
+    """Return the steps for a server whose directory is damaged."""
+    return (
+        f"If the other servers are a healthy majority, move everything out of {directory}, and "
+        f"start this server again: it gets the data from them. Otherwise use `quorum recover` on "
+        f"an intact server, or `quorum backup restore`. Do not put older copies of the files back"
     )

@@ -15,7 +15,8 @@ import trio
 
 from quorum.health import check
 from quorum.trio.server import Server
-from quorumkit.listeners import open_tcp_listeners
+from quorumkit.handshakes import Handshakes
+from quorumkit.listeners import open_tcp_listeners, peer_host
 
 __all__ = ["serve_monitoring"]
 
@@ -51,21 +52,21 @@ class Monitoring:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
+        self._connections = Handshakes(CONNECTIONS_MAX)
 
     async def answer(self, stream: trio.SocketStream) -> None:
         """Answer the request on a new connection."""
-        if not self._connections.available_tokens:
-            return
-        with trio.move_on_after(REQUEST_SECONDS), suppress(trio.BrokenResourceError):
-            async with self._connections:
-                request = b""
-                while b"\r\n\r\n" not in request:
-                    received = await stream.receive_some(REQUEST_BYTES_MAX)
-                    request += received
-                    if not received or len(request) > REQUEST_BYTES_MAX:
-                        return
-                await stream.send_all(self._respond(request))
+        with (
+            suppress(trio.TooSlowError, trio.BrokenResourceError),
+            self._connections.limited(peer_host(stream), REQUEST_SECONDS),
+        ):
+            request = b""
+            while b"\r\n\r\n" not in request:
+                received = await stream.receive_some(REQUEST_BYTES_MAX)
+                request += received
+                if not received or len(request) > REQUEST_BYTES_MAX:
+                    return
+            await stream.send_all(self._respond(request))
 
     def _respond(self, request: bytes) -> bytes:
         method, _, rest = request.partition(b" ")

@@ -26,7 +26,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
-from logging import WARNING
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
@@ -36,13 +35,9 @@ from attrs.converters import to_bool
 from quorum.config import Config
 from quorum.core.messages import Members, NodeId, check_name
 from quorum.errors import ConfigError
-from quorum.log import log_event
 from quorum.net.addresses import is_local
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls
-from quorum.remote.core.cluster import KnownCluster
-from quorum.remote.core.connection import Greeting
-from quorum.remote.greetings import greet_all
 from quorum.remote.joining import Joiner
 from quorum.storage.disk import RealDisk
 from quorum.storage.journal_files import stored_name
@@ -72,11 +67,6 @@ ONLY_ADDRESS: Final = "127.0.0.1:0"
 
 TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
 """The class for each table of the file."""
-
-SEARCH_SECONDS: Final = 3.0
-"""How long an empty server without a secret waits to hear that its cluster exists already."""
-
-_OPEN_PORT: Final = "any program that reaches it can read and change the data and the members"
 
 
 class Parts(TypedDict):
@@ -215,36 +205,19 @@ class Settings:
         """Carry out `join`, if it is set. Run this in the background for as long as the server."""
         await Joiner(server, links, self.join).run()
 
-    async def check_protection(self) -> None:
-        """Raise `ConfigError` if a new cluster would be open to strangers; warn of an old one."""
+    def check_protection(self) -> None:
+        """Raise `ConfigError` if the server would be open to strangers without `insecure`."""
         is_protected = any(each is not None for each in (self.tls, self.secret, self.secret_file))
-        if is_protected or self.insecure or is_local(parse_address(self.listen)):
-            return
-        if await self._may_be_new_cluster():
+        if not (is_protected or self.insecure or is_local(parse_address(self.listen))):
             raise ConfigError(
-                f"this server has not started, because {self.listen} is outside loopback, and "
-                f"{_OPEN_PORT}. Make one secret with `quorum secret > site.key`, and give it to "
-                f"all servers and clients: `--secret-file site.key`, `secret_file='site.key'` or "
-                f"QUORUM_SECRET_FILE=site.key. If you trust the whole network, or the cluster "
-                f"already runs without a secret, use `--insecure`, `insecure=True` or "
+                f"this server has not started, because {self.listen} is outside loopback, and any "
+                f"program that reaches it could read and change the data and the members. Give "
+                f"the cluster's secret to all servers and clients: `--secret-file site.key`, "
+                f"`secret_file='site.key'` or QUORUM_SECRET_FILE=site.key. For a new cluster, make "
+                f"one with `quorum secret > site.key`. If you trust the whole network, or the "
+                f"cluster already runs without a secret, use `--insecure`, `insecure=True` or "
                 f"QUORUM_INSECURE=1"
             )
-        text = (
-            f"%(server)s listens on %(address)s without a secret or TLS, so {_OPEN_PORT}. See "
-            f"`quorum secret --help`, or set QUORUM_INSECURE=1 if you trust the whole network"
-        )
-        log_event(WARNING, "open_port", text, server=self.name, address=self.listen)
-
-    async def _may_be_new_cluster(self) -> bool:
-        """Ask the other servers too, because one of an old cluster may have lost its disk."""
-        if any(self.directory.glob("journal-*")):
-            return False
-        others = [*self.join, *(at for name, at in self.members.items() if name != self.name)]
-        if not others:
-            return self.name in self.members  # otherwise it waits until a cluster adds it
-        cluster = KnownCluster(others)
-        answers = (await greet_all(cluster.names, cluster, None, SEARCH_SECONDS)).values()
-        return not any(isinstance(each, Greeting) and each.members.cluster_id for each in answers)
 
 
 def load_settings(

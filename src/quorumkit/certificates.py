@@ -19,8 +19,9 @@ import trio
 from attrs import frozen
 
 from quorumkit.durable_files import fixed_path
-from quorumkit.secret import HOW_TO_GIVE, SecretContext
+from quorumkit.secret import HOW_TO_GIVE
 from quorumkit.streams import Encryption, TlsStream
+from quorumkit.tls_contexts import PrivateContext, SecretContext
 
 FilePath: TypeAlias = str | PathLike[str]
 
@@ -178,7 +179,7 @@ class Certificates:
         return [(one.st_ino, one.st_size, one.st_mtime_ns) for one in found]
 
     def _context(self, side: int) -> ssl.SSLContext:
-        context = ssl.SSLContext(side)
+        context = PrivateContext(side)
         context.minimum_version = self._oldest
         context.check_hostname = False  # callers check the names, which are not addresses
         # With a password, an encrypted key is an error and not a question on the terminal.

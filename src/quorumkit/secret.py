@@ -6,10 +6,12 @@ one, and accepts all of them. `quorumkit.secret_keys` derives the keys.
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import secrets
-import ssl
+import stat
+from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -21,10 +23,6 @@ HOW_TO_GIVE: Final = f"--secret-file, `secret_file` or {FILE_VARIABLE}"
 """For messages that ask for the secret."""
 
 _FORMAT: Final = re.compile(r"quorum-secret-([0-9a-f]{64})-[0-9a-f]{8}")
-
-
-class SecretContext(ssl.SSLContext):
-    """A context that trusts only the holders of a secret."""
 
 
 def new_secret() -> str:
@@ -73,9 +71,20 @@ def _read_file(file: str | Path, error: type[Exception]) -> str:
     if _FORMAT.search(str(file)):
         raise error("the secret was given in place of a file's name: write it into a file")
     try:
-        return Path(file).expanduser().read_text(encoding="utf-8-sig", errors="replace")
+        path = Path(file).expanduser()
+        text, mode = path.read_text(encoding="utf-8-sig", errors="replace"), path.stat().st_mode
     except OSError as cause:
         raise error(f"the secret in {file} cannot be read: {cause.strerror}") from cause
+    if os.name == "posix" and mode & stat.S_IROTH:
+        _warn_of_public_file(path)
+    return text
+
+
+@lru_cache(maxsize=1)  # a program may read the file for each of its clients
+def _warn_of_public_file(path: Path) -> None:
+    """Only warn, because the platforms of containers mount secrets with such modes."""
+    text = "every account of this machine may read the secret in %s: run `chmod o-rwx %s`"
+    logging.getLogger("quorumkit").warning(text, path, path)
 
 
 def _is_generated(line: str) -> bool:

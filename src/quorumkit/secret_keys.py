@@ -6,8 +6,11 @@ mutual TLS does the rest. Import this module only if there is a secret, because 
 
 from __future__ import annotations
 
+import os
 import secrets
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,7 +26,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from quorumkit.secret import SecretContext
+from quorumkit.tls_contexts import SecretContext
 
 VALID_FROM: Final = datetime(1960, 1, 1, tzinfo=UTC)
 VALID_UNTIL: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
@@ -51,8 +54,7 @@ class SecretCertificates:
         own, password = Ed25519PrivateKey.generate(), secrets.token_hex().encode()
         encryption = BestAvailableEncryption(password)
         encrypted = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
-        with TemporaryDirectory() as folder:
-            file = Path(folder, "own.pem")
+        with _temporary_file() as file:
             file.write_bytes(encrypted + _certificate(own, signer=authorities[0]))
             for context in (self._client, self._server):
                 context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -68,6 +70,18 @@ class SecretCertificates:
     def server_context(self) -> ssl.SSLContext:
         """See `Contexts.server_context`."""
         return self._server
+
+
+@contextmanager
+def _temporary_file() -> Iterator[Path]:
+    """On Linux the file is in memory, because all disks may be full or read-only."""
+    descriptors = Path("/proc/self/fd")
+    if hasattr(os, "memfd_create") and descriptors.is_dir():
+        with os.fdopen(os.memfd_create("own.pem"), "rb") as file:
+            yield descriptors / str(file.fileno())
+    else:
+        with TemporaryDirectory() as folder:
+            yield Path(folder, "own.pem")
 
 
 def _certificate(owner: Ed25519PrivateKey, *, signer: Ed25519PrivateKey) -> bytes:

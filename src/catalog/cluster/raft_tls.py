@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import trio
 from attrs import field, frozen
 
@@ -35,6 +37,9 @@ class ServersOnly(quorum.Tls):
                 f"its certificate has none of the names {', '.join(self.clients)}"
             )
         return secure
+
+    def _is_client(self, names: Collection[str], /) -> bool:
+        return self.role not in names
 
     def _checked(self, stream: TlsStream) -> TlsStream:
         try:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from logging import ERROR, WARNING
 from typing import Final, cast
 
@@ -19,12 +19,13 @@ import trio
 from catalog.errors import StartError
 from catalog.log import log_event
 from quorumkit.addresses import Address, format_address
+from quorumkit.handshakes import Handshakes
+from quorumkit.listeners import peer_host
+from quorumkit.outage import Outage
 from rumor.trio.ports import open_sockets
 
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
-PEEKING_MAX = 256
-"""Connections that have not sent their first bytes; one more is closed."""
 WAITING_MAX = 64
 """Connections that wait until one protocol accepts them; one more is closed."""
 HOLD_SECONDS_MAX = 10.0
@@ -84,7 +85,8 @@ class SharedListener:
             if magic not in later:
                 self._protocols[magic].ready.set()
         self._protocols |= {alias: self._protocols[one] for alias, one in (aliases or {}).items()}
-        self._peeking = 0
+        self._unsorted = Handshakes()
+        self._refusals = Outage()
         self.held: list[bytes] = []
         """The first bytes of each connection that waits until its protocol is ready."""
         host, port, *_ = listener.socket.getsockname()
@@ -108,35 +110,29 @@ class SharedListener:
                     log_event(ERROR, "accept_failed", text, error=str(error))
                     await trio.sleep(FULL_SECONDS)
                     continue
-                if self._peeking >= PEEKING_MAX:
-                    await trio.aclose_forcefully(stream)
-                    continue
-                self._peeking += 1
                 nursery.start_soon(self._sort, stream)
 
     async def _sort(self, stream: trio.SocketStream) -> None:
-        accepted = False
+        accepted, host = False, peer_host(stream)
         try:
-            magic = b""
-            with trio.move_on_after(PEEK_SECONDS_MAX):
+            with self._unsorted.limited(host, PEEK_SECONDS_MAX):
                 magic = await _peek(stream)
             protocol = self._protocols.get(magic)
             if protocol is not None:
                 self.held.append(magic)
-                with trio.move_on_after(HOLD_SECONDS_MAX):
+                with suppress(trio.TooSlowError), self._unsorted.limited(host, HOLD_SECONDS_MAX):
                     await protocol.ready.wait()
                     accepted = protocol.offer(stream)
                 self.held.remove(magic)
-            elif magic:
+            elif magic and self._refusals.failed(repr(magic), trio.current_time()):
                 text = (
                     "a connection that began with %(data)r was closed: this port speaks only the "
                     "agents' own protocols, not HTTP or plain TLS"
                 )
                 log_event(WARNING, "wrong_protocol", text, data=magic)
-        except OSError:
-            pass  # the caller has closed it again
+        except (OSError, trio.TooSlowError):
+            pass  # the caller has closed it again, or has sent nothing
         finally:
-            self._peeking -= 1
             if not accepted:
                 await trio.aclose_forcefully(stream)
 

@@ -1,6 +1,6 @@
 """The answering end of requests between agents.
 
-Invalid input only harms its own connection: it is closed, with one line in the log. Each request
+Invalid input only harms its own connection: it is closed, and the log says why. Each request
 that has to wait gets a task of its own, and its answer leaves when it is ready, so that it
 delays no other request. The number of connections is limited, in all and from one host, and so is
 the number of requests on each. Requests that may wait have a limit of their own: each costs a
@@ -51,7 +51,9 @@ from catalog.rpc.unchecked import evolve_unchecked
 from catalog.rpc.workers import Workers
 from quorumkit.certificates import begins_with_tls, start_tls
 from quorumkit.errors import first_error
+from quorumkit.handshakes import Handshakes
 from quorumkit.listeners import peer_host
+from quorumkit.outage import Outage
 from quorumkit.secret import HOW_TO_GIVE
 from quorumkit.system import keep_alive
 
@@ -115,6 +117,7 @@ class Serving:
         """Returns the names that a caller's certificate must have; raises `ProtocolError` if this
         caller is not accepted at all. `None`: callers need a role in this data centre."""
         self._per_host_max = per_host_max
+        self._handshakes, self._refusals = Handshakes(), Outage()
         self._hosts: Counter[str] = Counter()
         self._waiting = trio.CapacityLimiter(WAITING_TOTAL_MAX)
 
@@ -140,45 +143,54 @@ class Serving:
     async def serve(self, answer: Dispatch, decoder: Decoder, stream: trio.SocketStream) -> None:
         """Serve one connection until it ends."""
         host = peer_host(stream)
-        refusal = self._refusal(host)
-        if refusal:
-            text = "%(node)s: %(reason)s; one more was refused"
-            log_event(WARNING, "caller_refused", text, node=self._hello.name, reason=str(refusal))
-            return
-        self._hosts[host] += 1
         CALLER_ADDRESS.set(host)
         try:
             keep_alive(stream)
-            with trio.fail_after(GREETING_SECONDS_MAX):
+            with self._handshakes.limited(host, GREETING_SECONDS_MAX):
                 channel, secure, caller = await self._greet(stream)
-            if caller.name:
-                self._identity.follow(caller.cluster_id)
-            greeting = Greeting(channel, self._hello, self._identity)
-            greeting.send()
+            if refusal := self._refusal(host):
+                text = "%(node)s: %(reason)s; one more was refused"
+                log_event(WARNING, "caller_refused", text, node=self._hello.name, reason=refusal)
+                return
+            checked = partial(_answer_by_role, answer, secure)
+            await self._serve_calls(host, channel, caller, checked, decoder)
+        except* FAULTS as group:
+            self._log_closed(host, first_error(group))
+
+    async def _serve_calls(
+        self, host: str, channel: FrameStream, caller: Hello, answer: Dispatch, decoder: Decoder
+    ) -> None:
+        if caller.name:
+            self._identity.follow(caller.cluster_id)
+        greeting = Greeting(channel, self._hello, self._identity)
+        greeting.send()
+        self._hosts[host] += 1
+        try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
                 if not caller.name:  # an agent also asks strangers, and must not take their ID
                     nursery.start_soon(greeting.send_when_known)
-                checked = partial(_answer_by_role, answer, secure)
                 Calls(
                     channel,
                     greeting,
                     decoder,
-                    checked,
+                    answer,
                     nursery,
                     waiting=self._waiting,
                     datacenter=self._datacenter,
                 ).start()
-        except* FAULTS as group:
-            error = first_error(group)
-            level = WARNING if isinstance(error, ProtocolError) else DEBUG
-            level = INFO if isinstance(error, _GaveUp) else level
-            why = error if str(error) else "too slow"
-            text = "%(node)s: a connection from %(host)s was closed: %(reason)s"
-            log_event(level, "caller_closed", text, node=self._hello.name, host=host, reason=why)
         finally:
             self._hosts[host] -= 1
             self._hosts += Counter()  # removes hosts without connections
+
+    def _log_closed(self, host: str, error: Exception) -> None:
+        """Warn of each reason only now and then, because a refused caller keeps coming back."""
+        why, level = str(error) or "too slow", DEBUG
+        is_notable = isinstance(error, ProtocolError | _GaveUp)
+        if is_notable and self._refusals.failed(why, trio.current_time()):
+            level = INFO if isinstance(error, _GaveUp) else WARNING
+        text = "%(node)s: a connection from %(host)s was closed: %(reason)s"
+        log_event(level, "caller_closed", text, node=self._hello.name, host=host, reason=why)
 
     def _refusal(self, host: str) -> str:
         """Return the reason to refuse another connection from a host; empty: accept it."""

@@ -55,9 +55,6 @@ class StoreMachine(StateMachine):
     `db`, and should not see the options of a state machine.
     """
 
-    confidential = True
-    """Commands contain secrets, so `quorum` must not show them in the server's log."""
-
     def __init__(self, db: ReplicatedStore) -> None:
         self._db = db
         self.release = release_of(db.schemas, sorted(db.supported.items()))

@@ -124,8 +124,8 @@ def encode(command: Command[Any]) -> bytes:
     return dumps(command, _FOR_ENCODING, bytes_max=COMMAND_BYTES_MAX)
 
 
-OPEN_SESSION: Final = open_request()
-"""The envelope with which a `Write` asks to open a session, because its sender has none yet."""
+OPEN_SESSION: Final = open_request(0)
+"""The envelope with which a `Write` asks to open a session. The leader chooses its ID."""
 
 
 @frozen

@@ -28,6 +28,8 @@ from catalog.store.write_groups import WriteGroups
 from quorum.calls.retry import FinalError, indeterminate
 from quorum.calls.session import LazySession
 from quorum.errors import SessionExpired
+from quorum.machine.session_requests import Request as SessionRequest
+from quorum.machine.session_requests import parse
 
 HOLDS_MAX: Final = 3
 """A command that is in doubt is repeated for this many times `AgentConfig.hold`."""
@@ -91,8 +93,9 @@ class Writer:
             _CALL.reset(token)
 
     async def _attempt(self, envelope: bytes) -> Any:
-        call, opens = _CALL.get(), envelope == OPEN_SESSION
+        call, opens = _CALL.get(), parse(envelope)[0] is SessionRequest.OPEN
         if opens:
+            envelope = OPEN_SESSION
             self._check_outage(call)
         try:
             if self._groups is None or opens or call.in_doubt:

@@ -31,6 +31,9 @@ VOTE_SECONDS_MAX: Final = 15.0
 ROUTINE_SECONDS: Final = 60.0
 """The least interval of votes without a cause. They find a clock that was always wrong."""
 
+ROLL_CALL_SECONDS: Final = 5.0
+"""The least interval of votes while the copies have different schedules for a job."""
+
 
 def machine_of(copy: str) -> str:
     """Return the first part of `machine/process`."""
@@ -95,6 +98,12 @@ class ClockVote:
         ):
             self._begin(copy, own, cluster_time)
             self.is_in_doubt = True
+
+    def begin_early(self, copy: str, clock: float, cluster_time: float) -> None:
+        """Begin a vote to learn which copies are alive, unless one has begun just now."""
+        self.report(copy, clock, cluster_time)
+        if not self.reported and cluster_time >= self.began + ROLL_CALL_SECONDS:
+            self._begin(copy, clock - cluster_time, cluster_time)
 
     def _begin(self, copy: str, offset: float, cluster_time: float) -> None:
         self.number += 1

@@ -30,6 +30,9 @@ A job that is later runs only for the last time that it has missed."""
 HEAD_START_SECONDS: Final = 2.0
 """The time for which a worker leaves a run to each better rank; see `JobRecord.rank`."""
 
+OTHER_SCHEDULE_SECONDS: Final = 10.0
+"""A worker follows another one's schedule for so long before it asks whether that one is alive."""
+
 RANK_MAX: Final = 3
 """Worse ranks wait no longer than this one, so that the job does not count as late."""
 
@@ -100,7 +103,7 @@ class Scheduler:
             self._awaited_token = run.token  # most runs end before a claim has to test their lease
             await _wait(changed, self._settings.lease / 3)
         elif not run and not record.is_requested and due > now:
-            await _wait(changed, (due - now).total_seconds())
+            await self._wait_until_due(record, changed, (due - now).total_seconds())
         elif not await _wait(changed, self._delay(record)):
             async with self._running:
                 pause = inf if self._is_stopping else await self._claim_and_run(record, now)
@@ -115,6 +118,14 @@ class Scheduler:
         await self._schedules.do(
             Schedules.set_next_due, self.name, record.revision, schedule, due, now
         )
+
+    async def _wait_until_due(self, record: JobRecord, changed: trio.Event, seconds: float) -> None:
+        """If the schedule is that of another worker, keep asking whether that one is alive."""
+        worker = self.worker
+        if record.status.schedule == self._timetable.text or seconds <= OTHER_SCHEDULE_SECONDS:
+            await _wait(changed, seconds)
+        elif not await _wait(changed, OTHER_SCHEDULE_SECONDS):
+            await self._schedules.do(Schedules.call_roll, worker.id, await worker.clock())
 
     def _delay(self, record: JobRecord) -> float:
         """Return the seconds for which this worker leaves a run to the others."""

@@ -117,6 +117,11 @@ class Schedules(FormerSchedules):
         return self._time_for(worker, clock, at), bool(self.clocks.reported)
 
     @command
+    def call_roll(self, worker: str, clock: float, at: Moment = NOW) -> None:
+        """Make all workers check in. Those that do not are forgotten, with their schedules."""
+        self.clocks.begin_early(worker, clock, at.time)
+
+    @command
     def add_worker(self, name: str, worker: str, schedule: str, at: Moment = NOW) -> None:
         """Record that a worker has this job."""
         record = self.records.setdefault(name, JobRecord(JobStatus(schedule, None)))

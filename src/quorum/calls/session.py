@@ -40,6 +40,7 @@ from quorum.machine.session_requests import (
     close_request,
     command_request,
     keep_alive_request,
+    new_session_id,
     open_request,
 )
 
@@ -62,7 +63,7 @@ class Session:
 
     def __init__(self, propose: Propose, ttl_ms: int, random: Random, timeout: float) -> None:
         self.id = 0
-        """The number that the servers have given to the session; 0 until they have answered."""
+        """The session's random number; 0 until the servers have answered."""
         self.ttl = ttl_ms / 1000
         """Seconds without a request after which the session ends."""
         self.expired = False
@@ -190,7 +191,7 @@ class Session:
             raise FinalError(self._make_expired)
         sent = trio.current_time()
         try:
-            opened = await self._propose(open_request(self._ttl_ms))
+            opened = await self._propose(open_request(new_session_id(), self._ttl_ms))
         except ProposalError as error:
             self._refusal = error
             raise

@@ -17,7 +17,6 @@ from quorum.cli import (
     jobs,
     members,
     recover,
-    replace,
     secret,
     serve,
     show,
@@ -34,7 +33,6 @@ COMMANDS: Final = {
     "jobs": (jobs, "show the scheduled jobs, run one now, or end a run"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "inspect": (inspect, "describe a data directory"),
-    "replace": (replace, "set a damaged data directory aside"),
     "accept": (accept, "declare a server's state right, when an error asks for that"),
     "recover": (recover, "make a new cluster from one survivor, after the loss of a majority"),
 }

@@ -1,15 +1,19 @@
 """Print a new secret, which closes a cluster to strangers and encrypts its traffic.
 
-    (umask 077; quorum secret > site.key)
+    quorum secret > site.key
 
-Copy the file to each machine. Give it to all servers, clients and commands, with --secret-file or
-in QUORUM_SECRET_FILE. Each holder can do everything: read, write, and change the members.
+Only your account can read that file. Copy it to each machine, and give it to all servers, clients
+and commands, with --secret-file or in QUORUM_SECRET_FILE. Each holder can do everything: read,
+write, and change the members.
 """
 
 from __future__ import annotations
 
+import os
+import stat
 import sys
 from argparse import ArgumentParser, Namespace
+from contextlib import suppress
 
 from quorumkit.secret import new_secret
 
@@ -20,5 +24,16 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(_options: Namespace) -> int:
     """Run the command, and return its exit status."""
+    _make_output_private()
     sys.stdout.write(f"{new_secret()}\n")
     return 0
+
+
+def _make_output_private() -> None:
+    """The shell has made the file with its umask, which usually lets every account read it."""
+    with suppress(OSError):  # if the mode cannot be changed, the readers of the file warn of it
+        output = sys.stdout.fileno()
+        mode = os.fstat(output).st_mode
+        # A mode that already shuts the others out was chosen, perhaps for the service's group.
+        if os.name == "posix" and stat.S_ISREG(mode) and mode & stat.S_IRWXO:
+            os.fchmod(output, 0o600)

@@ -12,6 +12,7 @@ format's version. An application's command that starts with the magic must be se
 
 from __future__ import annotations
 
+import secrets
 import struct
 from enum import IntEnum
 from typing import Final
@@ -21,9 +22,6 @@ MAGIC: Final = b"\xffqs\x01"
 
 UINT_MAX: Final = (1 << 64) - 1
 """The highest session, sequence number and time to live."""
-
-SECRET_IDS: Final = range(1 << 62, 1 << 63)
-"""The session IDs that an OPEN may ask for. No log index, and so no ordinary ID, is that high."""
 
 _HEADER = struct.Struct("<4sBQQQ")
 _TTL = struct.Struct("<Q")
@@ -41,13 +39,21 @@ class Request(IntEnum):
     CLOSE = 4
 
 
-def open_request(ttl_ms: int = 0, session: int = 0) -> bytes:
-    """Encode a request to open a session with this TTL; 0 requests the maximum.
+def new_session_id() -> int:
+    """Return the ID for one attempt to open a session.
+
+    A log index would be given out twice after a machine was reverted to a snapshot, and the
+    commands of one client would count as repetitions of another's. A seeded generator can repeat
+    itself too. And no client can guess this ID to use another's session.
+    """
+    return 1 + secrets.randbelow(UINT_MAX)
+
+
+def open_request(session: int, ttl_ms: int = 0) -> bytes:
+    """Encode a request to open a session with a `new_session_id`; the TTL 0 means the maximum.
 
     The answer is (session, ttl_ms, window): the session's ID, its time to live, and how far
-    sequence numbers may run ahead of `below`. The ID is the index of the entry, unless `session`
-    gives a random one from `SECRET_IDS`. A random ID cannot be guessed, so one client cannot use
-    another's session.
+    sequence numbers may run ahead of `below`.
     """
     return _header(Request.OPEN, session, 0, 0) + _TTL.pack(ttl_ms)
 
@@ -86,7 +92,6 @@ def parse(data: bytes) -> tuple[Request, int, int, int]:
     match kind:
         case Request.OPEN:
             sound = payload == _TTL.size and not (sequence or below)
-            sound = sound and (not session or session in SECRET_IDS)
         case Request.KEEP_ALIVE:
             sound = bool(session and not sequence and below and not payload)
         case Request.CLOSE:

@@ -6,8 +6,8 @@ to assign unique serial numbers to every command. Then, the state machine tracks
 number processed for each client, along with the associated response" (§8).
 
 **A session** is a row in a table that is itself replicated state: only committed entries change it,
-in the order of the log, and it is part of the snapshot. The ID of a session is normally the index
-of the entry that opened it, so it is unique. The row holds the results of the session's commands by
+in the order of the log, and it is part of the snapshot. The ID of a session is a random number,
+which comes with the request that opens it. The row holds the results of the session's commands by
 sequence number. If a number has no result yet, the command is new, and is applied. If it has one,
 the command is a repetition: the result is returned again, and nothing is applied.
 
@@ -187,7 +187,7 @@ class Sessions(StateMachine):
         check_usable(machine)
         self.machine = machine
         """The wrapped state machine, for reading."""
-        self.version, self.confidential = machine.version, machine.confidential
+        self.version = machine.version
         self.release = machine.release
         self.in_thread = machine.in_thread
         self._clock = 0
@@ -411,6 +411,7 @@ class Sessions(StateMachine):
         except ValueError as error:
             return partial(Failed, f"this envelope is invalid: {error}")
         if request is Request.OPEN:
+            # A log of 0.5 may have requests without an ID, whose commands name the entry's index.
             return self._open(key or index, parse_ttl(envelope))
         if request is Request.CLOSE:
             self._end(key)
@@ -443,18 +444,18 @@ class Sessions(StateMachine):
             kept.dropped, self._dropped = self._dropped, []
         return kept
 
-    def _open(self, index: Index, ttl_ms: int) -> _DirectReply:
-        if index in self._sessions:
+    def _open(self, key: int, ttl_ms: int) -> _DirectReply:
+        if key in self._sessions:
             return partial(Failed, "a session with this ID is already open")
         if len(self._sessions) == self._limits.sessions_max:
             self._end(next(iter(self._sessions)))
         ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)
-        self._sessions[index] = _Session(ttl_ms, self._clock)
-        heappush(self._deadlines, (self._clock + ttl_ms, index))
+        self._sessions[key] = _Session(ttl_ms, self._clock)
+        heappush(self._deadlines, (self._clock + ttl_ms, key))
         # Rebuild the heap when most of its items belong to sessions that have ended.
         if len(self._deadlines) > 2 * self._limits.sessions_max:
             self._list_deadlines()
-        opened = (index, ttl_ms, self._limits.window_max)
+        opened = (key, ttl_ms, self._limits.window_max)
         return lambda: opened
 
     def _advance(self, stamp: int) -> None:

@@ -62,9 +62,6 @@ class StateMachine(ABC):
     `Config.unapplied_bytes_max`, commands raise `Overloaded`.
     """
 
-    confidential: bool = False
-    """True if commands contain secrets, which log messages must not show."""
-
     @abstractmethod
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, in order; return one result for each.

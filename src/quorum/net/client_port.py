@@ -9,7 +9,7 @@ so they cannot crowd out servers. `quorum.remote` defines the frames.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from logging import DEBUG, WARNING
 from operator import attrgetter
 from typing import Any, TypeAlias
@@ -29,21 +29,20 @@ from quorum.net.connection import (
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.net.tls import BaseTls, Tls
 from quorumkit.certificates import begins_with_tls, certificate_names
+from quorumkit.handshakes import Handshakes
+from quorumkit.listeners import peer_host
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
 
 CLIENTS_MAX = 512
-"""Connections of clients to one server; more are closed at once."""
+"""Connections of clients to one server, after their handshakes; more are closed.
+
+With the unfinished handshakes and the other servers, the total stays below the usual limit of 1,024
+open files for a process. So the journal can always open a file.
+"""
 
 CLIENT_SILENT_CHECKS_MAX = 30
 """A client may be silent for longer than a server, because its application may be computing."""
-
-SPARE_CONNECTIONS = 64
-"""How many further connections may wait for their first byte.
-
-With the clients and the other servers, the total stays below the usual limit of 1,024 open files
-for a process. So the journal can always open a file.
-"""
 
 BODY_BYTES_MAX = 16 << 20
 """The size limit of a request or a reply."""
@@ -66,14 +65,19 @@ class ClientPort:
         self.serve: Serve | None = None
         """None while the server accepts no clients."""
         self._server, self._tls = server, tls
-        self._undecided = self._clients = 0
+        self.handshakes = Handshakes()
+        """Those of all callers at this port, including other servers."""
+        self._clients = 0
         self._connections: set[Connection] = set()
         self._refusals = Outage()
         self._growth = 0
         """Bytes that were added to buffers since they were last measured."""
 
     async def take(self, raw: trio.SocketStream) -> bool:
-        """Serve a client's connection to its end. Return False, and read nothing, for any other."""
+        """Serve a client's connection to its end. Return False, and read nothing, for any other.
+
+        Raise `trio.TooSlowError` if the caller sends nothing.
+        """
         if self.serve is None or not await self._is_client(raw):
             return False
         await self.serve_stream(raw)
@@ -82,7 +86,6 @@ class ClientPort:
     async def serve_stream(self, raw: Any) -> None:
         """Serve a client to its end. Without TLS, `raw` may be any `trio.abc.Stream`."""
         assert self.serve is not None
-        self._clients += 1
         try:
             async with raw:
                 await self._serve(raw, self.serve)
@@ -90,26 +93,16 @@ class ClientPort:
             self._log_refusal(str(error) or "its handshake timed out")
         except (OSError, trio.BrokenResourceError):
             pass  # clients may end at any time
-        finally:
-            self._clients -= 1
 
     async def _is_client(self, raw: trio.SocketStream) -> bool:
-        if self._undecided + self._clients >= CLIENTS_MAX + SPARE_CONNECTIONS:
-            return False
-        self._undecided += 1
-        try:
-            with trio.move_on_after(HANDSHAKE_TIMEOUT), suppress(OSError):
-                return await raw.socket.recv(len(PREFIX), trio.socket.MSG_PEEK) == PREFIX
-            return False
-        finally:
-            self._undecided -= 1
+        with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
+            return await raw.socket.recv(len(PREFIX), trio.socket.MSG_PEEK) == PREFIX
 
     async def _serve(self, raw: trio.SocketStream, serve: Serve) -> None:
-        if self._clients > CLIENTS_MAX:
-            raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
         stream: Stream = raw
         names = None
-        with trio.fail_after(HANDSHAKE_TIMEOUT):
+        host = peer_host(raw) if isinstance(raw, trio.SocketStream) else ""
+        with self.handshakes.limited(host, HANDSHAKE_TIMEOUT):
             await raw.receive_some(len(PREFIX))
             if self._tls is None:
                 await read_magic(raw, len(MAGIC))
@@ -120,10 +113,14 @@ class ClientPort:
                     present = certificate_names(stream)
                     names = present if set(self._tls.clients).isdisjoint(present) else None
         async with keep_alive(stream, self._limit_buffers) as connection:
+            if self._clients >= CLIENTS_MAX:
+                raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
+            self._clients += 1
             self._connections.add(connection)
             try:
                 await serve(connection, names)
             finally:
+                self._clients -= 1
                 self._connections.discard(connection)
 
     def _limit_buffers(self, growth: int) -> None:

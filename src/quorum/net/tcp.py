@@ -55,7 +55,6 @@ from quorum.net.tls import Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import WILDCARDS, Address, check_address, format_address, parse_address
-from quorumkit.certificates import certificate_names, uses_secret
 from quorumkit.dialler import DialError, Dialler, on_trio
 from quorumkit.listeners import open_tcp_listeners, peer_host
 from quorumkit.outage import Outage
@@ -63,7 +62,7 @@ from quorumkit.outage import Outage
 __all__ = ["MAGIC", "TcpLinks"]
 
 CONNECTIONS_MAX = 128
-"""Accepted connections at a time; more are closed at once."""
+"""Accepted connections of servers, after their handshakes; more are closed."""
 
 SNAPSHOTS_MAX = 2
 """Snapshots received at a time; more are refused, and tried again by their senders."""
@@ -185,7 +184,7 @@ class TcpLinks:
         Set it if your program learns the ID elsewhere, as by gossip, while the log is still empty.
         """
         self._own = OwnIdentity(ANONYMOUS)
-        self._accepted = 0
+        self._accepted = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._refusals = Outage()
         self._snapshots = 0
         self._snapshot_rate = snapshot_rate
@@ -347,44 +346,39 @@ class TcpLinks:
 
     async def _serve(self, raw: trio.SocketStream) -> None:
         """Serve one accepted connection until it ends. Never raises."""
-        if await self.clients.take(raw):
-            return
-        if self._accepted >= CONNECTIONS_MAX:
-            log_event(
-                WARNING,
-                "connections_full",
-                "%(server)s has %(count)d connections, closes a new one",
-                server=self.id,
-                count=self._accepted,
-            )
-            await trio.aclose_forcefully(raw)
-            return
-        self._accepted += 1
         caller, host = None, peer_host(raw, "an unknown address")
         try:
-            with trio.fail_after(HANDSHAKE_TIMEOUT):
+            if await self.clients.take(raw):
+                return
+            with self.clients.handshakes.limited(host, HANDSHAKE_TIMEOUT):
                 stream, hello, reader = await self._welcome(raw)
             caller = hello.sender
-            if hello.purpose is Purpose.PROBE:
-                await self.announcer.answer_probe(stream, reader)
+            if not self._accepted.available_tokens:
+                self._log_closed(caller, host, f"this server has {CONNECTIONS_MAX} connections")
                 return
-            if hello.identity.server_id and hello == self._hello(hello.purpose):
-                return  # this server has called itself, at an address that a peer had before
-            if caller == self.id:
-                raise ProtocolError("it has our own name: give each server a unique name")
-            if hello.purpose is Purpose.SNAPSHOT:
-                await self._receive_snapshot(stream, reader, hello)
-            else:
-                peer = self._peer(hello.sender)
-                peer.check_caller(hello.identity)
-                await self._exchange_messages(stream, reader, peer, hello)
+            async with self._accepted:
+                await self._serve_peer(stream, reader, hello)
         except trio.TooSlowError:
             self._log_closed(caller, host, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
             self._log_closed(caller, host, str(error) or "it closed the connection")
         finally:
-            self._accepted -= 1
             await trio.aclose_forcefully(raw)
+
+    async def _serve_peer(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
+        if hello.purpose is Purpose.PROBE:
+            await self.announcer.answer_probe(stream, reader)
+            return
+        if hello.identity.server_id and hello == self._hello(hello.purpose):
+            return  # this server has called itself, at an address that a peer had before
+        if hello.sender == self.id:
+            raise ProtocolError("it has our own name: give each server a unique name")
+        if hello.purpose is Purpose.SNAPSHOT:
+            await self._receive_snapshot(stream, reader, hello)
+        else:
+            peer = self._peer(hello.sender)
+            peer.check_caller(hello.identity)
+            await self._exchange_messages(stream, reader, peer, hello)
 
     def _log_closed(self, caller: NodeId | None, host: str, why: str) -> None:
         """Warn of strangers only now and then, because a refused server keeps coming back."""
@@ -398,7 +392,7 @@ class TcpLinks:
         if self.tls is None:
             return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
         stream = await self.tls.accept(raw)
-        names = None if uses_secret(stream) else certificate_names(stream)
+        names = self.tls.server_names(stream, members={self.id, *self.peer_addresses})
         return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, names=names)
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:

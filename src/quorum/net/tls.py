@@ -5,9 +5,9 @@
 `MAGIC` stays in clear so that the protocols on one port differ in their first bytes. Both ends show
 a certificate of the common authority. It must contain the server name of their Hello: as a dNSName
 or URI among its subject alternative names, spelled exactly alike (wildcards and the common name do
-not count). So a certificate that the same authority issued to a client opens no connection between
-servers, and no server can use another server's name. With a secret, names are not checked, because
-each holder could sign any name for itself.
+not count). So no server can use another server's name. A certificate with a name of `Tls.clients`
+opens no connection between servers, unless it is a member's. With a secret, names are not checked,
+because each holder could sign any name for itself.
 
 A stream that ends without a TLS close message is not treated as an attack: frames have lengths, and
 a snapshot has a receipt, so missing data is noticed anyway.
@@ -16,7 +16,7 @@ a snapshot has a receipt, so missing data is noticed anyway.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from logging import WARNING
 from os import PathLike
 from pathlib import Path
@@ -78,6 +78,22 @@ class BaseTls:
         """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
         return await self.accept_client(stream)
 
+    def server_names(self, stream: TlsStream, members: set[str]) -> Collection[str] | None:
+        """Return the names under which the other end may call as a server; None for any.
+
+        Raise `ProtocolError` if it is a client. A name need not be among the known `members`,
+        because a server that is new or behind does not know its leader yet.
+        """
+        if uses_secret(stream):
+            return None
+        names = certificate_names(stream)
+        if self._is_client(names) and members.isdisjoint(names):
+            raise ProtocolError("it calls as a server, but has the certificate of a client")
+        return names
+
+    def _is_client(self, _names: Collection[str], /) -> bool:
+        return False
+
     async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
         """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
         tune(stream)
@@ -122,6 +138,9 @@ class Tls(BaseTls):
                 f"TLS cannot be used with certificate {self.certificate}, key {self.key} and "
                 f"authority {self.authority}: {error}"
             ) from error
+
+    def _is_client(self, names: Collection[str], /) -> bool:
+        return not set(self.clients).isdisjoint(names)
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), (self.certificate, self.key, self.authority, self.clients)

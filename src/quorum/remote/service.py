@@ -34,7 +34,13 @@ from quorum.errors import (
 )
 from quorum.health import check
 from quorum.machine.command_code import command_code_of
-from quorum.machine.session_requests import HEADER_BYTES, Request, parse
+from quorum.machine.session_requests import (
+    HEADER_BYTES,
+    Request,
+    new_session_id,
+    open_request,
+    parse,
+)
 from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult, error_of
 from quorum.net import client_port
 from quorum.net.client_port import BODY_BYTES_MAX
@@ -222,7 +228,9 @@ class Service:
                 now = server.statistics()
                 status = self._release, check(now).why, self._unconnected(), now.why_not_saved
                 return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
-            case ["propose", bytes(envelope)] if parse(envelope)[0] is not Request.COMMAND:
+            case ["open_session"]:
+                return await server.propose(open_request(new_session_id()))
+            case ["propose", bytes(envelope)] if parse(envelope)[0] is Request.CLOSE:
                 return await server.propose(envelope)
             case ["cancel", int(watch)]:
                 return await self._cancel(connection, watch)

@@ -66,7 +66,7 @@ async def serve(
         join: `host:port` of one or more servers. With an empty directory, this server adds itself
             to their cluster, and never founds one. Its default name is its first `listen`.
         secret, secret_file: the output of `quorum secret`, or a file with it. Only its holders can
-            connect, and each can do everything. A new cluster outside loopback needs it, or `tls`.
+            connect, and each can do everything. Each start outside loopback needs it, or `tls`.
         insecure: run without either, although any program that reaches the port can change data.
         cluster: the cluster's name; by default that of the class, in lower case.
         raft: timeouts and limits.
@@ -110,7 +110,7 @@ async def serve_with(
     exit_on_failure: bool = False,
 ) -> AsyncIterator[Replica[S]]:
     """Do the same as `serve`, with settings that are already loaded."""
-    await settings.check_protection()
+    settings.check_protection()
     parts, was_cancelled = settings.parts(await_founders=True), False
     try:
         async with open_replica(settings.name, state, timeout=timeout, **parts) as replica:

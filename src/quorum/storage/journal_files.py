@@ -7,8 +7,7 @@
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
     state/                   the files of a state machine on disk; see `quorum.OnDisk`
     *.new                    unfinished files; each gets its final name when it is complete
-    damaged-1/               files that `quorum replace` has set aside; the server ignores them
-    before-recovery-1/       a copy that `quorum recover` has made; the same
+    before-recovery-1/       a copy that `quorum recover` has made; the server ignores it
 
 Recovery reads everything before it changes anything, and can be interrupted and repeated. It then
 continues the last segment, so restarts need no space. A new segment begins when the last one is
@@ -93,7 +92,7 @@ class Report:
     segments: int
     records: int
     dropped_bytes: int
-    """Bytes of a write that a crash had interrupted; it was never acknowledged."""
+    """Bytes that were cut off at the end, because they look like an interrupted write."""
 
 
 @frozen

@@ -213,6 +213,18 @@ class JournalStorage:
         """
         recovered, self.report = await self._call(self._files.load)
         self._closed = ""
+        if self.report.dropped_bytes:
+            log_event(
+                WARNING,
+                "journal_cut",
+                "%(server)s has cut %(bytes)d bytes of an incomplete write off its journal, which "
+                "now ends at entry %(index)d. After a crash that is normal, and nothing was "
+                "acknowledged. Otherwise check the disk: it has damaged the last write, which only "
+                "the other servers have now",
+                server=self.node,
+                bytes=self.report.dropped_bytes,
+                index=recovered.entries.last,
+            )
         return recovered
 
     def persist_nowait(self, order: Persist) -> bool:

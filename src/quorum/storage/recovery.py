@@ -15,7 +15,7 @@ from attrs import define, field, frozen
 
 from quorum.core.effects import Persist
 from quorum.core.messages import Index, Members, NodeId
-from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory
+from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory, how_to_rejoin
 from quorum.storage.record_bodies import VERSION, Body, Opening, format_version, unpack_body
 from quorum.storage.record_format import ChainEnd, Record, Tail, judge_tail, read_record
 from quorum.storage.replay import Replay
@@ -134,8 +134,7 @@ def corrupt(
         else f"Entries up to {intact} can be read; later entries and votes are lost on this server"
     )
     error = CorruptJournal(
-        f"{name} is damaged at byte {offset}: {what}. {lost}. Restore the file, or rejoin with an "
-        f"empty directory: `quorum replace {directory}`"
+        f"{name} is damaged at byte {offset}: {what}. {lost}. {how_to_rejoin(directory)}"
     )
     error.file, error.offset, error.what, error.intact = name, offset, what, intact
     return error

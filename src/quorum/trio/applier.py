@@ -30,7 +30,6 @@ from quorum.core.events import EntriesApplied, Recovered
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
-from quorum.machine.session_requests import without_envelope
 from quorum.machine.state_machine import (
     StateMachine,
     resume_version,
@@ -400,16 +399,13 @@ class Applier:
             log_event(
                 WARNING,
                 "slow_apply",
-                "the state machine took %(seconds).1f s for entries %(first)d to %(last)d "
-                "(%(command).80r), and this server did nothing else meanwhile, heartbeats "
+                "the state machine took %(seconds).1f s for entries %(first)d to %(last)d, "
+                "and this server did nothing else meanwhile, heartbeats "
                 "included: do slow work before a command is proposed, or give the machine a "
                 "thread (see StateMachine.in_thread)",
                 seconds=seconds,
                 first=run.first,
                 last=run.last,
-                command="not shown"
-                if self._machine.confidential
-                else without_envelope(run.payloads[0]),
             )
         return results
 

@@ -29,7 +29,14 @@ from quorum.config import Config
 from quorum.core.events import Recovered
 from quorum.core.log import Log
 from quorum.core.messages import Index, SnapshotMark
-from quorum.errors import ConfigError, MachineFailed, QuorumError, SnapshotFailed, StorageError
+from quorum.errors import (
+    ConfigError,
+    MachineFailed,
+    QuorumError,
+    SnapshotFailed,
+    StorageError,
+    how_to_rejoin,
+)
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import OnDisk, StateMachine
 from quorum.storage import Storage, StoredSnapshot
@@ -60,10 +67,7 @@ CLOSE_SECONDS_MAX: Final = 10.0
 READERS_MAX: Final = 8
 """Reads that may be queued in the machine's thread, ahead of a command. Other reads wait."""
 
-_REPAIR: Final = (
-    "Restore the directory as a whole. Or, if a majority of the servers is sound, move it away and "
-    "start this server with an empty one"
-)
+_REPAIR: Final = how_to_rejoin("its data directory")
 
 
 class MachineHost:

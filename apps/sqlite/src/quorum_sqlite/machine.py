@@ -375,7 +375,4 @@ def _verify(path: Path) -> None:
     for chunk in _chunks_of(path):
         checksum = crc32(chunk, checksum)
     if checksum != _CHECKSUM_OF_INTACT_FILE:
-        raise StorageError(
-            f"{path} is damaged: start this server with an empty directory, so that it gets the "
-            "data from the others"
-        )
+        raise StorageError(f"{path} is damaged")

@@ -71,7 +71,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     """Run a server, and answer the SQLite connections of this machine. End the process after it."""
     assert isinstance(trio.lowlevel.current_clock(), LeaseClock), "leases need this clock"
     check_directory(settings.directory)
-    await settings.check_protection()
+    settings.check_protection()
     if database is not None:
         _prepare_name(database, settings.directory)
     election_timeout, lease = settings.raft.election_timeout, settings.raft.read_lease

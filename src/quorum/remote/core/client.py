@@ -36,7 +36,7 @@ from quorum.errors import (
     Unavailable,
     WrongCluster,
 )
-from quorum.machine.session_requests import close_request, open_request
+from quorum.machine.session_requests import close_request
 from quorum.net.tls import BaseTls
 from quorum.remote import protocol
 from quorum.remote.core.choice import FAULTS, MOVE_AFTER_BATCHES, Dial, LockedOut, ServerChoice
@@ -251,7 +251,7 @@ class ClientCore:
         session = self._session
         if session is None or session.is_stale(now):
             if self._opening not in self._requests:
-                call = RemoteCall(OPEN_SESSION, (open_request(),), list, View())
+                call = RemoteCall(OPEN_SESSION, (), list, View())
                 self._opening = self._begin([call], inf, now)
             return
         while self._unnumbered and session.has_room:

@@ -151,7 +151,7 @@ class ClientRequest:
             return "watch", *call.data, self.is_long_poll, self.read_id + LONG
         if self.operation == "change":
             return "change", *call.data, self.in_doubt
-        return "propose" if self.operation == OPEN_SESSION else self.operation, *call.data
+        return self.operation, *call.data
 
 
 def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
