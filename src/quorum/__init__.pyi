@@ -18,6 +18,7 @@ from quorum.errors import ClusterRecovered as ClusterRecovered
 from quorum.errors import CommandFailed as CommandFailed
 from quorum.errors import ConfigError as ConfigError
 from quorum.errors import CorruptJournal as CorruptJournal
+from quorum.errors import Denied as Denied
 from quorum.errors import DiskFull as DiskFull
 from quorum.errors import DiskStalled as DiskStalled
 from quorum.errors import Indeterminate as Indeterminate
@@ -53,6 +54,10 @@ from quorum.objects.commands import encode as encode
 from quorum.objects.conversion import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.former_fields import former_fields as former_fields
+from quorum.objects.guarded import Call as Call
+from quorum.objects.guarded import Guarded as Guarded
+from quorum.objects.guarded import caller_of as caller_of
+from quorum.objects.guarded import current_call as current_call
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated
 from quorum.objects.running import NOW as NOW

@@ -157,6 +157,8 @@ class Replica(_Closable, Facade[ThreadCallers, TrioReplica[S]], Generic[S]):
             Stopped: the server here has stopped; the text gives the outcome.
 
         """
+        if self.inner._caller:  # noqa: SLF001 - its facade
+            return self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
         return self.callers.submit(self.inner._write(command, args, kwargs))  # noqa: SLF001 - its facade
 
     def do_or_undo(
@@ -205,6 +207,18 @@ class Replica(_Closable, Facade[ThreadCallers, TrioReplica[S]], Generic[S]):
 
     look = peek
 
+    def look_with_age(
+        self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[T, float]:
+        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+
+        The age stays below about a second while the server reaches a majority, and grows otherwise.
+        It is infinite if it is unknown, as after a restart without a majority.
+        """
+        return self.callers.run(
+            lambda: self.inner.look_with_age(question, *args, **kwargs), writes=False
+        )
+
     def watch(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> ThreadWatch[T]:
@@ -222,6 +236,13 @@ class Replica(_Closable, Facade[ThreadCallers, TrioReplica[S]], Generic[S]):
     def is_ready(self) -> bool:
         """Return whether this server does its part; answer a readiness probe with this."""
         return self.server.is_ready()
+
+    def with_token(self, token: str) -> Replica[S]:
+        """Return a replica whose calls a `Guarded` class checks, as for a client with this token.
+
+        Its queries must be public methods, and its calls may raise `Denied`. `server` is unchecked.
+        """
+        return Replica(self.callers, self.inner.with_token(token))
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
@@ -285,10 +306,21 @@ class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Gene
         """Like `read`, but stale: one server answers from its own copy, also without a majority.
 
         The result may lack acknowledged writes, and be older than an earlier one from another
-        server. A server of release 0.4 treats it as a `read`.
+        server.
+        """
+        result, _age = self.look_with_age(query, *args, **kwargs)
+        return result
+
+    def look_with_age(
+        self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[T, float]:
+        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+
+        The age stays below about a second while the server reaches a majority, and grows otherwise.
+        It is infinite if it is unknown, as after a restart without a majority.
         """
         client, driver = self._local(_new_driver)
-        return self._run(driver, client._read(query, args, kwargs, stale=True))  # noqa: SLF001 - its facade
+        return self._run(driver, client._look(query, args, kwargs))  # noqa: SLF001 - its facade
 
     def watch(
         self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
@@ -300,7 +332,14 @@ class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Gene
         changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
         only if the servers refuse this client, as they do for a wrong secret.
         """
-        return BlockingWatch(*self.inner._watch(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
+        return BlockingWatch(*self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
+
+    def with_token(self, token: str) -> Client[S]:
+        """Return a client that shows this token to a `Guarded` class, on the same connection.
+
+        Each of its methods raises `Denied` if the class does not allow the request.
+        """
+        return Client(self.callers, self.inner.with_token(token))
 
     def part(self, choose: Callable[[S], T]) -> Client[T]:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""

@@ -10,6 +10,7 @@ QuorumError
 │   │   └── StateDiffers     this server's state is not that of the majority; ask another one
 │   ├── Indeterminate        may have happened, may still happen
 │   └── ChangeRefused        the configuration or leadership was not changed; see `reason`
+├── Denied                   a `Guarded` class does not allow this to the caller's token
 ├── CommandFailed            applied, and the machine answered with an error (on every replica)
 ├── AppliedWithoutResult     applied, and done; only its result cannot be given
 ├── SessionExpired           a client session has ended: nothing more is applied for it
@@ -122,6 +123,13 @@ class StateDiffers(Unavailable):
     """This server's state differs from the right one, so it answers nothing until its repair.
 
     Ask another server, and see "Replicas differ" in `docs/raft/operations.md`.
+    """
+
+
+class Denied(QuorumError):
+    """A `Guarded` class does not allow this to the caller's token.
+
+    Nothing was written, unless a command has raised it, so that it is a `CommandFailed` too.
     """
 
 

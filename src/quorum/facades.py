@@ -107,7 +107,7 @@ class ClientFacade(Facade[C, Client[S]]):
             new = _RECONNECTIONS.get().connect(callers.opening, client)
             self._current = (
                 type(callers)(new.callers.portal, make_error, [callers.opening]),
-                Client(new.inner._shared, client._path),  # noqa: SLF001 - its facade
+                Client(new.inner._shared, client._path, token=client._token),  # noqa: SLF001 - its facade
             )
         return self._current
 

@@ -418,3 +418,18 @@ def require_real_threads(alternative: str = "reach a catalog agent through its H
                 f"{library} has patched this process, and trio cannot run in it. Use real threads, "
                 f"such as gunicorn's `--worker-class gthread`, or {alternative}"
             )
+
+
+def allow_open_files(wanted: int) -> int:
+    """Raise this process's limit of open files if need be, and return how many of `wanted` fit."""
+    if sys.platform == "win32":  # it has no such limit for sockets
+        return wanted
+    import resource  # noqa: PLC0415 - Windows lacks it
+
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files, allowed = (wanted if it == resource.RLIM_INFINITY else min(it, wanted) for it in limits)
+    if files < allowed:
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, limits[1]))
+            return allowed
+    return files

@@ -41,10 +41,10 @@ def key_expires_early(patch):
 def client_command_unchecked(patch):
     """Appends a client's command without checking that the servers can apply it."""
 
-    async def sabotaged(_service, calls):
-        return join_calls(calls)
+    async def sabotaged(service, header, calls, answers):
+        await answers.add(0, await service._server.propose(header + join_calls(calls)))
 
-    patch.setattr(Service, "_validated", sabotaged)
+    patch.setattr(Service, "_write", sabotaged)
 
 
 WAITING = "tests/quorum/batteries/test_waiting.py::"

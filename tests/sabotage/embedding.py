@@ -7,8 +7,8 @@ from contextlib import nullcontext
 from cbor2 import dumps
 
 from quorum.batteries import containers, sizes
-from quorum.calls import watches
 from quorum.calls.session import Session
+from quorum.objects import listeners
 from quorum.objects.commands import CommandMethod
 from quorum.remote.service import Service
 from quorum.trio.loop import Loop
@@ -67,8 +67,8 @@ def waiting_caller_overtaken(patch):
 
 @broken(Named(WATCHES + "test_a_watch_of_a_key_sees_a_change_in_place"))
 def watched_value_taken_for_immutable(patch):
-    """A watch of a key sleeps for as long as the key has the same object."""
-    patch.setattr(watches, "never_changes", lambda _value: True)
+    """A watch of a key sleeps through the commands of the application."""
+    patch.setattr(listeners, "APPLICATION", "never announced")
 
 
 @broken(Named(QUERIES + "test_no_command_changes_a_result_while_a_thread_copies_it"))

@@ -40,7 +40,7 @@ def schema_outlives_the_upgrade(patch):
 def call_encoded_before_replay(patch):
     """Encodes a call before the restarted server knows the active schema."""
 
-    def encode_at_once(machine, *call):
+    def encode_at_once(machine, call):
         return machine.encode_call(*call)
 
     patch.setattr(replica, "encode_at_once", encode_at_once)

@@ -71,8 +71,8 @@ class QueuedCall(Generic[R]):
     ) -> None:
         """`finish` decodes the answer into the caller's result, or raises `Postponed`.
 
-        `request` is the encoded call. If the call cannot be encoded yet, it is the tuple of
-        arguments for `encode_call`, and the call gets a batch of its own.
+        `request` is the encoded call. If the call cannot be encoded yet, it is the `Write`
+        for `encode_call`, and the call gets a batch of its own.
         """
         self._batches, self._finish, self.request, self.command = batches, finish, request, command
         self.writes = batches.writes

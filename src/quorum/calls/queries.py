@@ -24,11 +24,12 @@ from attrs import define
 
 from quorum.calls.batches import Postponed
 from quorum.core.messages import Index
-from quorum.errors import CommandFailed
+from quorum.errors import CommandFailed, Denied, ProposalError, QuorumError
 from quorum.machine.child_process import ChildLost
 from quorum.machine.state_machine import ServerTraceback
 from quorum.objects.commands import Path
 from quorum.objects.failures import details_of
+from quorum.objects.guarded import Call, Guarded, check_call, is_operator, run_as
 from quorum.objects.large_results import is_large, is_simulated
 from quorum.objects.object_graph import SCALARS
 from quorum.objects.replicated_object import Replicated, part_of
@@ -43,6 +44,9 @@ OFFLOADED_MAX: Final = 2
 TIMED_FUNCTIONS_MAX: Final = 4096
 """The number of functions whose last duration is remembered."""
 
+AGE_SECONDS: Final = 1.0
+"""The pause between two read barriers that measure the age of a server's state."""
+
 
 @define
 class Query:
@@ -54,6 +58,8 @@ class Query:
     kwargs: Mapping[str, Any]
     encode: Callable[[Any], bytes] | None = None
     """Encodes the result for a client. Without it, the caller gets a copy."""
+    caller: str = ""
+    """See `Call.caller`."""
 
     @property
     def code(self) -> object:
@@ -63,12 +69,18 @@ class Query:
     def run(self, state: Any) -> Any:
         """Return the function's result, which may be a part of the state."""
         try:
-            return self.function(part_of(state, self.path), *self.args, **self.kwargs)
+            part = part_of(state, self.path)
+            if not isinstance(state, Guarded):
+                return self.function(part, *self.args, **self.kwargs)
+            call = Call(self.caller, self.path, self.function, self.kwargs, state)
+            check_call(call)
+            return run_as(call, self.function, part, *self.args, **self.kwargs)
         except Exception as error:
-            if self.encode is None:
+            if self.encode is None or isinstance(error, Denied):
                 raise
             text = f"{type(error).__name__}: {error}"
-            raise CommandFailed(text, details=details_of(error)) from ServerTraceback.of(error)
+            traceback = ServerTraceback.of(error) if is_operator(state, self.caller) else None
+            raise CommandFailed(text, details=details_of(error)) from traceback
 
     def export(self, result: Any) -> Any:
         """Return the result in a form that later commands do not change."""
@@ -87,6 +99,19 @@ class QueryRunner:
         self._slow_turn = trio.Lock()
         self._offloaded = trio.CapacityLimiter(OFFLOADED_MAX)
         self._is_simulated = is_simulated()
+        self.current_at = -inf
+        """The state has all writes that were complete at this time on trio's clock."""
+
+    async def measure_age(self) -> None:
+        """Keep `current_at` recent, for as long as this server reaches a majority."""
+        with suppress(QuorumError):  # the server has stopped
+            while True:
+                await self.server.wait_leader()
+                began = trio.current_time()
+                with suppress(ProposalError):
+                    await self.server.read_barrier()
+                    self.current_at = began
+                await trio.sleep(AGE_SECONDS)
 
     async def answer(self, query: Query) -> Any:
         """Return the exported result of a query."""

@@ -12,7 +12,7 @@ with that release gets the leadership, and records its schemas: see `defer_to_ol
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from logging import ERROR
 from typing import TYPE_CHECKING, Any, Final
@@ -21,10 +21,10 @@ import trio
 
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorum.log import log_event
-from quorum.objects.commands import CommandMethod, NotUpgraded, Path
+from quorum.objects.commands import NotUpgraded
 
 if TYPE_CHECKING:  # a client agent of `catalog` imports this module, and needs no server
-    from quorum.objects.replicated_object import Replicated
+    from quorum.objects.replicated_object import Replicated, Write
     from quorum.trio.server import Server
 
 RELEASE_SECONDS: Final = 0.5
@@ -77,19 +77,15 @@ def _awaits_founding(machine: Replicated[Any]) -> bool:
     return machine.is_new and len(machine.encode_schema()) <= machine.call_bytes_max
 
 
-def encode_at_once(
-    machine: Replicated[Any], *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]]
-) -> bytes | None:
+def encode_at_once(machine: Replicated[Any], call: Write) -> bytes | None:
     """Encode a call that may share its entry. Return None if it needs `encode_call` and its own.
 
     Until calls are numbered, each needs a log index for itself.
     """
-    return _encode_if_known(machine, *call) if machine.number else None
+    return _encode_if_known(machine, call) if machine.number else None
 
 
-def _encode_if_known(
-    machine: Replicated[Any], *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]]
-) -> bytes | None:
+def _encode_if_known(machine: Replicated[Any], call: Write) -> bytes | None:
     """Encode a call without waiting. Return None if this server may not know the active release."""
     try:
         schema, encoded = machine.schema, machine.encode_call(*call)
@@ -103,14 +99,14 @@ def _encode_if_known(
 async def encode_call(
     machine: Replicated[Any],
     read_barrier: Callable[[], Awaitable[object]],
-    *call: *tuple[Path, CommandMethod, Sequence[Any], Mapping[str, Any]],
+    call: Write,
 ) -> bytes:
     """Return `Replicated.encode_call`, after a read barrier if the machine may be outdated.
 
     A server that lags, or has just restarted, may not know the active release. The first command of
     a new cluster waits until the leader has recorded the cluster's first release.
     """
-    if encoded := _encode_if_known(machine, *call):
+    if encoded := _encode_if_known(machine, call):
         return encoded
     await read_barrier()
     deadline = trio.current_time() + WAIT_SECONDS

@@ -25,8 +25,8 @@ from attrs import define, field
 from quorum.calls.queries import Query, QueryRunner
 from quorum.core.messages import Index
 from quorum.errors import QuorumError
-from quorum.objects.listeners import Listener, returns_table
 from quorum.objects.large_results import digest_of_answer, is_large
+from quorum.objects.listeners import Listener, returns_table
 from quorum.objects.topics import EVERYTHING, Topic, noting_reads
 from quorum.trio.server import loop_of
 

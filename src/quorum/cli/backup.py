@@ -21,18 +21,15 @@ from pathlib import Path
 import trio
 
 from quorum.backup import restore
-from quorum.cli.options import add_servers, journal_directory, tls_of
+from quorum.cli.options import add_client, journal_directory, open_client
 from quorum.core.messages import Members
 from quorum.errors import QuorumError
-from quorum.remote.client import TIMEOUT, connect, save_backup
 from quorum.storage.journal_storage import JournalStorage
 
 
 async def _save(options: Namespace) -> str:
-    tls = tls_of(options)
-    token = options.token_file.read_text(encoding="utf-8").strip() if options.token_file else ""
-    async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
-        index = await save_backup(client, options.file, token=token)
+    async with open_client(options) as client:
+        index = await client.backup(options.file)
     return f"{options.file} has the state up to entry {index}."
 
 
@@ -51,10 +48,8 @@ def add_arguments(parser: ArgumentParser) -> None:
     commands = parser.add_subparsers(required=True, metavar="{save,restore}")
     saving = commands.add_parser("save", help="save a backup of a running cluster")
     saving.set_defaults(action=_save)
-    add_servers(saving)
+    add_client(saving)
     saving.add_argument("file", type=Path)
-    saving.add_argument("--token-file", type=Path, help="for a registry with access control")
-    saving.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
     restoring = commands.add_parser("restore", help="make a data directory from a backup")
     restoring.set_defaults(action=_restore)
     restoring.add_argument("file", type=Path)

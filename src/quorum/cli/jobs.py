@@ -19,16 +19,14 @@ import trio
 
 from quorum.batteries.job_records import JobStatus
 from quorum.batteries.schedules import Schedules
-from quorum.cli.options import add_servers, tls_of
+from quorum.cli.options import add_client, open_client
 from quorum.errors import QuorumError
-from quorum.remote.client import TIMEOUT, connect
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    add_servers(parser)
+    add_client(parser)
     parser.add_argument("--field", help="the field of your class that has the `Schedules`")
-    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
     action = parser.add_mutually_exclusive_group()
     action.add_argument("--run", metavar="JOB", help="run this job now")
     action.add_argument("--end", metavar="JOB", help="cancel the run of this job")
@@ -58,8 +56,7 @@ def run(options: Namespace) -> int:
 
 
 async def _ask(options: Namespace) -> str:
-    tls = tls_of(options)
-    async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
+    async with open_client(options) as client:
         schedules = client.part(attrgetter(options.field)) if options.field else client
         if options.run:
             await schedules.do(Schedules.run_now, options.run, options.due)

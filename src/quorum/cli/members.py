@@ -13,9 +13,9 @@ from argparse import SUPPRESS, ArgumentParser, Namespace
 
 import trio
 
-from quorum.cli.options import add_secret_file, add_servers, tls_of
+from quorum.cli.options import add_client, add_secret_file, open_client
 from quorum.errors import QuorumError
-from quorum.remote.client import TIMEOUT, Status, connect
+from quorum.remote.client import Status
 
 _ACTIONS = {
     "list": ("", "show the members and the leader"),
@@ -29,8 +29,7 @@ _ACTIONS = {
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    add_servers(parser)
-    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
+    add_client(parser)
     commands = parser.add_subparsers(dest="action", required=True)
     for name, (arguments, text) in _ACTIONS.items():
         command = commands.add_parser(name, help=text)
@@ -50,8 +49,7 @@ def run(options: Namespace) -> int:
 
 
 async def _request(options: Namespace) -> str:
-    tls = tls_of(options)
-    async with connect(options.servers, tls=tls, timeout=options.timeout) as client:
+    async with open_client(options) as client:
         match options.action:
             case "add":
                 await client.add_member(options.name, options.address)

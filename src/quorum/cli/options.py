@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from os.path import isdir
 from pathlib import Path
 
 from quorum.errors import ConfigError
 from quorum.net.tls import BaseTls, Tls, choose_tls
+from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.settings import PREFIX, TABLES
 from quorumkit.settings import make, read
 
@@ -22,6 +25,29 @@ def add_servers(parser: ArgumentParser) -> None:
         metavar=("CERT", "KEY", "CA"),
         help="PEM files; by default QUORUM_TLS_CERTIFICATE, QUORUM_TLS_KEY, QUORUM_TLS_AUTHORITY",
     )
+
+
+def add_client(parser: ArgumentParser) -> None:
+    """Declare the arguments of `open_client`."""
+    add_servers(parser)
+    text = "a file with your token, if the class or the registry checks its callers"
+    parser.add_argument("--token-file", metavar="FILE", help=text)
+    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
+
+
+@asynccontextmanager
+async def open_client(options: Namespace) -> AsyncIterator[Client]:
+    """Connect to the servers as the options say."""
+    token = _read_token(options.token_file) if options.token_file else ""
+    async with connect(options.servers, tls=tls_of(options), timeout=options.timeout) as client:
+        yield client.with_token(token)
+
+
+def _read_token(file: str) -> str:
+    try:
+        return Path(file).read_text(encoding="utf-8").strip()
+    except OSError as error:
+        raise ConfigError(f"the token cannot be read, {error}: correct --token-file") from None
 
 
 def add_secret_file(parser: ArgumentParser, default: str | None = None) -> None:

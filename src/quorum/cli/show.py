@@ -17,16 +17,15 @@ from argparse import ArgumentParser, Namespace
 
 import trio
 
-from quorum.cli.options import add_servers, tls_of
+from quorum.cli.options import add_client, open_client
 from quorum.errors import QuorumError
-from quorum.remote.client import TIMEOUT, connect, read_as_json
+from quorum.remote.client import read_as_json
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    add_servers(parser)
+    add_client(parser)
     parser.add_argument("field", nargs="?", default="", help="by default the whole object")
-    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
 
 
 def run(options: Namespace) -> int:
@@ -41,5 +40,5 @@ def run(options: Namespace) -> int:
 
 
 async def _read(options: Namespace) -> bytes:
-    async with connect(options.servers, tls=tls_of(options), timeout=options.timeout) as client:
+    async with open_client(options) as client:
         return await read_as_json(client, options.field)

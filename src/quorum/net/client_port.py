@@ -33,13 +33,14 @@ from quorumkit.handshakes import Handshakes
 from quorumkit.listeners import peer_host
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
+from quorumkit.system import allow_open_files
 
-CLIENTS_MAX = 512
-"""Connections of clients to one server, after their handshakes; more are closed.
+CLIENTS_MAX = 2048
+"""Connections of clients to one server, after their handshakes; more are closed."""
 
-With the unfinished handshakes and the other servers, the total stays below the usual limit of 1,024
-open files for a process. So the journal can always open a file.
-"""
+RESERVED_FILES = 512
+"""Clients leave this many of the process's open files, or else half of them, to the unfinished
+handshakes, the other servers and the application. So the journal can always open a file."""
 
 CLIENT_SILENT_CHECKS_MAX = 30
 """A client may be silent for longer than a server, because its application may be computing."""
@@ -113,8 +114,7 @@ class ClientPort:
                     present = certificate_names(stream)
                     names = present if set(self._tls.clients).isdisjoint(present) else None
         async with keep_alive(stream, self._limit_buffers) as connection:
-            if self._clients >= CLIENTS_MAX:
-                raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
+            _make_room_for(self._clients + 1)
             self._clients += 1
             self._connections.add(connection)
             try:
@@ -143,6 +143,18 @@ class ClientPort:
         level = WARNING if self._refusals.failed(why, trio.current_time()) else DEBUG
         text = "%(server)s closes the connection from a client: %(error)s"
         log_event(level, "client_refused", text, server=self._server, error=why)
+
+
+def _make_room_for(clients: int) -> None:
+    """Raise the process's limit of open files for so many clients, or raise `ProtocolError`."""
+    if clients > CLIENTS_MAX:
+        raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
+    needed = clients + min(clients, RESERVED_FILES)
+    if allow_open_files(needed) < needed:
+        raise ProtocolError(
+            f"{clients - 1} clients are connected, and more would use up the open files of this "
+            f"process: raise their hard limit to {CLIENTS_MAX + RESERVED_FILES} (`ulimit -Hn`)"
+        )
 
 
 async def _refuse_tls(raw: trio.abc.Stream) -> None:

@@ -196,7 +196,7 @@ class CommandMethod:
 
         A fourth value says that the client lacks type arguments; see `check_untyped_client`.
         """
-        plain = self._bind(args, kwargs)
+        plain = self.bind(args, kwargs)
         if not self._are_plain(plain):
             # The client may send back an unknown member of an enum that it has read.
             with from_other_release():
@@ -210,9 +210,9 @@ class CommandMethod:
 
     def plain_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Check and convert the arguments of a call."""
-        return self._pack(self._bind(args, kwargs))
+        return self._pack(self.bind(args, kwargs))
 
-    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return all arguments by name, with their defaults."""
         if not kwargs and len(args) == self._positional == len(self._forms):  # `bind` is slow
             return dict(zip(self._forms, args, strict=True))

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import cbor2
 
-from quorum.errors import CommandFailed, QuorumError
+from quorum.errors import CommandFailed, Denied, QuorumError
 from quorum.machine.local_errors import describe, raise_if_local
 from quorum.machine.state_machine import Failed, ServerTraceback
 from quorum.objects.object_graph import difference, field_names, has_more_values, is_deeper
@@ -64,6 +64,8 @@ def details_of(error: BaseException) -> bytes:
     names = (*vars(error), *(field_names(own) or ()))
     attributes = {name: getattr(error, name, None) for name in names if not name.startswith("__")}
     attributes |= _slots(error)
+    if isinstance(error, AttributeError):
+        attributes.pop("obj", None)  # a part of the state, which the caller may not be meant to see
     args = error.args if all(map(_arrives, error.args)) else ()
     kept = {name: value for name, value in attributes.items() if _arrives(value)}
     return cbor2.dumps([classes, args, kept], encoders=_ENCODERS)
@@ -143,6 +145,8 @@ _ENCODERS: Final = {**TUPLE_ENCODERS, set: _refuse, frozenset: _refuse}
 def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
     """Return those of the named exception classes that this process has, base classes first."""
     found: list[type[Exception]] = [Exception]
+    if [Denied.__module__, Denied.__qualname__] in map(list, classes):
+        found.append(Denied)  # the one error of ours that a method is meant to raise
     for module, name in reversed(classes):
         found += [
             kind

@@ -69,13 +69,21 @@ from quorum.objects.commands import (
 )
 from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
+from quorum.objects.guarded import (
+    Call,
+    Guarded,
+    check_call,
+    run_as,
+    split_credential,
+    with_credential,
+)
 from quorum.objects.listeners import Listener
 from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types, with_number
 from quorum.objects.records import types_in
-from quorum.objects.running import IN_QUERY, Moment, Running, context_of
-from quorum.objects.table import check_rows
+from quorum.objects.running import IN_QUERY, NOW, Moment, Running, context_of
+from quorum.objects.table import check_rows, outside_tables
 from quorum.objects.topics import APPLICATION, EVERYTHING, Topic
 from quorum.objects.transactions import in_transaction
 from quorum.objects.translation import Untranslatable
@@ -91,6 +99,18 @@ NUMBERING = "the numbered calls of quorumkit 0.5 or later"
 
 _ENVELOPE_DEPTH = 8
 """Levels that the encoding of a call may add to those of its arguments."""
+
+_load_call = partial(cbor2.loads, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH)
+
+
+class Write(NamedTuple):
+    """A call of a command before it is encoded: the arguments of `Replicated.encode_call`."""
+
+    path: Path
+    command: CommandMethod
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    caller: str = ""
 
 
 class _Found(NamedTuple):
@@ -149,6 +169,7 @@ class Replicated(StateMachine, Generic[S]):
             schemas[result_key(name)] = command.result_schema
         self._snapshots = ObjectSnapshots(state, self.state_type, schemas)
         check_rows(self.state_type)
+        self.is_guarded = _is_guarded(state)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
         self._encoded_schemas = encode_schemas(self.schemas)
@@ -165,14 +186,24 @@ class Replicated(StateMachine, Generic[S]):
         )
 
     def encode_call(
-        self, path: Path, command: CommandMethod, args: Sequence[Any], kwargs: Mapping[str, Any]
+        self,
+        path: Path,
+        command: CommandMethod,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        caller: str = "",
     ) -> bytes:
         """Encode a call that every server can apply, or raise `NotUpgraded`.
 
         While `schema` is None, the caller must first make sure that this replica is up to date.
         Otherwise the cluster may already have recorded a schema that this replica does not know.
         """
-        name, plain = command.name_at(path), command.plain_arguments(args, kwargs)
+        call = self._encode_plain(
+            command.name_at(path), command, command.plain_arguments(args, kwargs)
+        )
+        return with_credential(caller, call)
+
+    def _encode_plain(self, name: str, command: CommandMethod, plain: dict[str, Any]) -> bytes:
         schema = self.schema  # read it once, because the machine's thread may replace it
         if schema is None:
             return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
@@ -208,6 +239,12 @@ class Replicated(StateMachine, Generic[S]):
             return question(self.state)
         finally:
             IN_QUERY.reset(token)
+
+    def check_write(self, write: Write) -> None:
+        """Raise `Denied` unless the guarded object, as it is now, allows this call."""
+        found = self._commands[write.command.name_at(write.path)]
+        call = self._call_of(found, write.caller, write.command.bind(write.args, write.kwargs))
+        self.look(lambda _state: check_call(call))
 
     def holds(self, target: object) -> bool:
         """Return whether this is the object or one of its parts, now or before a snapshot."""
@@ -261,7 +298,9 @@ class Replicated(StateMachine, Generic[S]):
         """True if a command takes a `Moment`, so that the state may depend on the time."""
         parts = (type(part_of(self._initial, path)) for path in self.paths)
         kinds = (get_origin(kind) or kind for kind in types_in(self.state_type, *parts))
-        records = (kind for kind in kinds if isinstance(kind, type) and field_names(kind) is not None)
+        records = (
+            kind for kind in kinds if isinstance(kind, type) and field_names(kind) is not None
+        )
         return any(each.moment for kind in records for each in _marked_methods(kind).values())
 
     @property
@@ -370,13 +409,20 @@ class Replicated(StateMachine, Generic[S]):
 
     # Helpers.
 
+    def _call_of(
+        self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment = NOW
+    ) -> Call:
+        method = getattr(type(part_of(self.state, found.path)), found.attribute)
+        return Call(caller, found.path, method, arguments, self.state, is_command=True, at=at)
+
     def _announce(self, topics: set[Topic]) -> None:
         for listener in self.listeners:
             listener.hear(topics, self.state)
 
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
-            names = {cbor2.loads(call)[0] for call in split_calls(payload) or [payload] if call}
+            calls = map(split_credential, filter(None, split_calls(payload) or [payload]))
+            names = {call[0] for _caller, call in calls}
             paths = [self._commands[name].path for name in names - {"", NUMBERING}]
         except (cbor2.CBORDecodeError, LookupError, TypeError):
             return True
@@ -460,9 +506,7 @@ class Replicated(StateMachine, Generic[S]):
     def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
         """Apply one of the calls of an entry."""
         try:
-            name, plain, *carried = cbor2.loads(
-                payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH
-            )
+            caller, (name, plain, *carried) = split_credential(payload, _load_call)
             replace = name in ("", NUMBERING)
             schema = self._record_schema(*carried, replace=replace) if carried else self.schema
         except MachineTooOld:
@@ -478,22 +522,28 @@ class Replicated(StateMachine, Generic[S]):
         if carried and not name:  # an entry of `encode_schema` calls no command
             return b""
         self.changes += 1
-        (path, command, attribute), arguments = self._read_call(name, plain, schema, index)
-        moment = self._next_moment(index, stamp)
+        found, arguments = self._read_call(name, plain, schema, index)
+        moment, command = self._next_moment(index, stamp), found.command
         if command.moment is not None:
             arguments[command.moment] = moment
         encode_result = partial(self._encode_result, name, command)
         changed = self._changed if self.listeners else None
         context = context_of(Running(moment, len(payload), encode_result, changed))
         try:
-            part = part_of(self.state, path)
-            if changed is not None and not type(part).__module__.startswith("quorum."):
-                changed.add(APPLICATION)
-            # The command is a transaction by itself, but a decorator around it may raise, too.
-            result = context.run(in_transaction, getattr(part, attribute), **arguments)
+            result = context.run(self._run, found, caller, arguments, moment)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
             return failure_of(error)
         return encode_result(result)
+
+    def _run(self, found: _Found, caller: str, arguments: dict[str, Any], at: Moment) -> Any:
+        part = part_of(self.state, found.path)
+        if self.listeners and not type(part).__module__.startswith("quorum."):
+            self._changed.add(APPLICATION)
+        method = getattr(part, found.attribute)
+        if self.is_guarded:
+            method = partial(run_as, self._call_of(found, caller, arguments, at), method)
+        # The command is a transaction by itself, but a decorator around it may raise, too.
+        return in_transaction(method, **arguments)
 
 
 def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
@@ -519,6 +569,17 @@ def identity_of_object(state: object) -> int:
 def part_of(state: Any, path: Path) -> Any:
     """Return the object at this field path."""
     return attrgetter(".".join(path))(state) if path else state
+
+
+def _is_guarded(state: object) -> bool:
+    """Raise `ConfigError` for a guarded part, whose rules nobody would ask."""
+    for part in outside_tables(state):
+        if isinstance(part, Guarded) and part is not state:
+            raise ConfigError(
+                f"{type(part).__name__} is only a field, so it cannot check its callers: derive "
+                f"{type(state).__name__} from `Guarded` instead"
+            )
+    return isinstance(state, Guarded)
 
 
 def _inherits(kind: type, wanted: CommandMethod) -> bool:

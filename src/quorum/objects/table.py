@@ -9,7 +9,7 @@ of an index.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Hashable, Iterator, MutableMapping, MutableSequence, MutableSet, Set
+from collections.abc import Hashable, Iterator, MutableMapping, MutableSequence, MutableSet
 from functools import cached_property, partial
 from threading import Lock
 from typing import Any, Final, Generic, TypeVar, final, get_args, get_origin
@@ -176,7 +176,7 @@ def _build_index(rows: dict[Any, Any], attribute: str) -> dict[Any, list[Any]]:
     return index
 
 
-def _values_of(row: object, attribute: str) -> Set[Hashable]:
+def _values_of(row: object, attribute: str) -> set[Hashable] | frozenset[Hashable]:
     """Return the values under which the index of an attribute lists a row."""
     if row is None:
         return set()

@@ -33,6 +33,7 @@ from quorum.log import log_event
 from quorum.net.tls import BaseTls, choose_tls
 from quorum.objects.as_json import SHOW
 from quorum.objects.commands import CommandMethod, Path, command_of
+from quorum.objects.guarded import with_credential
 from quorum.objects.large_results import digest_of_answer
 from quorum.remote.core.choice import LockedOut
 from quorum.remote.core.client import ClientCore
@@ -42,6 +43,7 @@ from quorum.remote.drivers.base import ClientDriver
 from quorum.remote.drivers.on_trio import TrioDriver, open_driver
 from quorum.remote.greetings import ask_greeting
 from quorum.remote.methods import describe, describe_query
+from quorum.remote.protocol import AGE
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
 from quorumkit.addresses import address_list
@@ -134,8 +136,10 @@ class Client(Generic[S]):
     The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
     """
 
-    def __init__(self, shared: OpenClient, path: Path = (), *, patient: bool = False) -> None:
-        self._shared, self._path, self._patient = shared, path, patient
+    def __init__(
+        self, shared: OpenClient, path: Path = (), *, patient: bool = False, token: str = ""
+    ) -> None:
+        self._shared, self._path, self._patient, self._token = shared, path, patient, token
 
     async def do(
         self, command: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -157,7 +161,7 @@ class Client(Generic[S]):
     def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
         command_of(command)  # raises if it is not marked
         known = describe(self._shared.state_type, self._path, command)
-        data = known.encode_request(self._path, args, kwargs)
+        data = with_credential(self._token, known.encode_request(self._path, args, kwargs))
         call = RemoteCall(WRITE, data, partial(_result_of_write, known), self._shared.view, known)
         call.is_patient = self._patient
         return call
@@ -192,17 +196,29 @@ class Client(Generic[S]):
         """Like `read`, but stale: one server answers from its own copy, also without a majority.
 
         The result may lack acknowledged writes, and be older than an earlier one from another
-        server. A server of release 0.4 treats it as a `read`.
+        server.
         """
-        return await self._shared.driver.run(self._read(query, args, kwargs, stale=True))
+        result, _age = await self.look_with_age(query, *args, **kwargs)
+        return result
 
-    def _read(
-        self, query: Callable[..., R], args: Any, kwargs: Any, *, stale: bool = False
-    ) -> RemoteCall[R]:
-        known = describe_query(self._shared.state_type, self._path, query)
-        data = known.encode_request(self._path, args, kwargs)
-        call = RemoteCall(READ, data, known.client_result, self._shared.view)
-        call.is_stale = stale
+    async def look_with_age(
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, float]:
+        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+
+        The age stays below about a second while the server reaches a majority, and grows otherwise.
+        It is infinite if it is unknown, as after a restart without a majority.
+        """
+        return await self._shared.driver.run(self._look(query, args, kwargs))
+
+    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
+        known, data = self._encode_query(query, args, kwargs)
+        return RemoteCall(READ, data, known.client_result, self._shared.view)
+
+    def _look(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[tuple[R, float]]:
+        known, data = self._encode_query(query, args, kwargs)
+        call = RemoteCall(READ, data, partial(_result_with_age, known), self._shared.view)
+        call.is_stale = True
         return call
 
     def watch(
@@ -215,20 +231,27 @@ class Client(Generic[S]):
         changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
         only if the servers refuse this client, as they do for a wrong secret.
         """
-        return AsyncWatch(*self._watch(query, args, kwargs), self._shared.driver.run)
+        return AsyncWatch(*self._encode_query(query, args, kwargs), self._shared.driver.run)
 
-    def _watch(
+    def _encode_query(
         self, query: Callable[..., R], args: Any, kwargs: Any
     ) -> tuple[CommandMethod, bytes]:
         known = describe_query(self._shared.state_type, self._path, query)
-        return known, known.encode_request(self._path, args, kwargs)
+        return known, with_credential(self._token, known.encode_request(self._path, args, kwargs))
+
+    def with_token(self, token: str) -> Client[S]:
+        """Return a client that shows this token to a `Guarded` class, on the same connection.
+
+        Each of its methods raises `Denied` if the class does not allow the request.
+        """
+        return Client(self._shared, self._path, patient=self._patient, token=token)
 
     def part(self, choose: Callable[[S], R]) -> Client[R]:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
         chosen = choose(cast("S", _Fields(self._path)))
         if not isinstance(chosen, _Fields):
             raise TypeError("`part` needs a function that returns a field of its argument")
-        return Client(self._shared, chosen(), patient=self._patient)
+        return Client(self._shared, chosen(), patient=self._patient, token=self._token)
 
     async def status(self) -> Status:
         """Return the leader and the members."""
@@ -280,57 +303,55 @@ class Client(Generic[S]):
 
         It returns when that voter leads, and raises `ChangeRefused` if it cannot take over.
         """
-        await self._ask("transfer", to or "")
+        await self._ask("transfer", to or "", self._token)
 
     async def upgrade(self, version: int) -> None:
         """Switch the cluster to this version of the class, for good, as `Server.upgrade` does.
 
         Raises `ChangeRefused` unless all members and learners understand the version.
         """
-        await self._ask("upgrade", version)
+        await self._ask("upgrade", version, self._token)
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.
 
         The timeout of `connect` limits the server's snapshot, but not the whole transfer.
         """
-        return await save_backup(self, FilePath(path), disk=disk)
+        shared = self._shared
+        # A server keeps one snapshot open for each connection, so a backup has one of its own.
+        async with open_driver(shared.new_core(), shared.open_stream) as driver:
+            packed, size = await driver.run(shared.call("backup", self._token))
+            mark = unpack_mark(packed)
+            snapshot = _RemoteSnapshot(shared, driver, mark.index, size)
+            await write_backup(FilePath(path), mark, snapshot, disk)
+        return mark.index
 
     def _claim(
         self,
         act: Callable[[Client[S]], Awaitable[R]],
         undo: Callable[[Client[S], R], Awaitable[object]],
     ) -> Claim[R]:
-        patient = Client(self._shared, self._path, patient=True)
+        patient = Client(self._shared, self._path, patient=True, token=self._token)
         return Claim(self._shared.claims, partial(act, patient), partial(undo, patient))
 
     async def _change(self, old: str, new: str, address: str) -> Index:
-        index: Index = await self._ask("change", old, new, address)
+        index: Index = await self._ask("change", old, new, address, self._token)
         return index
 
     async def _ask(self, operation: str, *arguments: object) -> Any:
         return await self._shared.driver.run(self._shared.call(operation, *arguments))
 
 
-async def save_backup(
-    client: Client, path: FilePath, *, token: str = "", disk: Disk | None = None
-) -> Index:
-    """See `Client.backup`. A registry with access control asks for the secret of a `token`."""
-    shared = client._shared  # noqa: SLF001 - not a method, because only the command has tokens
-    request = shared.call("backup", token) if token else shared.call("backup")
-    # A server keeps one snapshot open for each connection, so a backup has one of its own.
-    async with open_driver(shared.new_core(), shared.open_stream) as driver:
-        packed, size = await driver.run(request)
-        mark = unpack_mark(packed)
-        await write_backup(path, mark, _RemoteSnapshot(shared, driver, mark.index, size), disk)
-    return mark.index
-
-
 async def read_as_json(client: Client, field: str) -> bytes:
     """Return the object, or the value at a path in it, for `quorum show`."""
-    shared = client._shared  # noqa: SLF001 - not a method, because only the command needs it
-    data = cbor2.dumps([SHOW, {"field": field}])
+    shared, token = client._shared, client._token  # noqa: SLF001 - only the command needs this
+    data = with_credential(token, cbor2.dumps([SHOW, {"field": field}]))
     return await shared.driver.run(RemoteCall(READ, data, bytes, shared.view))
+
+
+def _result_with_age(query: CommandMethod, answer: bytes) -> tuple[Any, float]:
+    (age,) = AGE.unpack_from(answer)
+    return query.client_result(answer[AGE.size :]), age
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:

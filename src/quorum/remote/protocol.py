@@ -9,6 +9,8 @@ A batch of calls is answered by a list of `[position, answer]`. Some of these ma
 reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
 number, or None if the call was left out and must be repeated alone.
 
+Each request of an operator has the client's token, which may be empty. A call contains its own.
+
 A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
 replies.
 
@@ -27,6 +29,7 @@ which means half of `CLIENTS_MAX`.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from struct import Struct
 from typing import Any, Final
 
 import cbor2
@@ -53,7 +56,10 @@ READ_ID_BYTES: Final = 16
 """The size of the random ID by which a server recognizes the repetition of a read."""
 
 STALE: Final = b"stale"
-"""Follows the ID of a read that needs no barrier. A server of 0.4 takes it as part of the ID."""
+"""Follows the ID of a read that needs no barrier."""
+
+AGE: Final = Struct(">d")
+"""Begins each answer to such a read: the age of the server's state, in seconds."""
 
 PART: Final = "part"
 
@@ -64,6 +70,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
         errors.ChangeRefused,
         errors.CommandFailed,
         errors.ConfigError,
+        errors.Denied,
         errors.Indeterminate,
         errors.MachineTooOld,
         errors.Overloaded,

@@ -35,8 +35,6 @@ class RestrictedService(Service):
         match request:
             case ["hello" | "status", *_]:
                 pass
-            case ["backup"]:
-                await self._authorize_backup("", connection.peer_host)
             case ["backup", str(token)]:
                 await self._authorize_backup(token, connection.peer_host)
             case ["backup_part", *_]:

@@ -13,7 +13,6 @@ from time import perf_counter
 from typing import Any, Final
 from zlib import crc32
 
-import cbor2
 import trio
 from attrs import evolve
 
@@ -26,6 +25,7 @@ from quorum.core.messages import Index
 from quorum.errors import (
     CommandFailed,
     ConfigError,
+    Denied,
     MachineTooOld,
     Overloaded,
     ProtocolError,
@@ -41,7 +41,7 @@ from quorum.machine.session_requests import (
     open_request,
     parse,
 )
-from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult, error_of
+from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
 from quorum.net import client_port
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
@@ -49,11 +49,12 @@ from quorum.net.link import CarriesClients, Link
 from quorum.net.tcp import TcpLinks
 from quorum.objects.as_json import SHOW, select, to_json
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
-from quorum.objects.commands import CommandMethod, Path
+from quorum.objects.guarded import check_operator, split_credential
 from quorum.objects.large_results import digest_of_answer
-from quorum.objects.replicated_object import Replicated
+from quorum.objects.replicated_object import Replicated, Write
 from quorum.remote import protocol
 from quorum.remote.answers import Answers
+from quorum.remote.gate import Gate
 from quorum.remote.methods import find_query
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.trio.server import (
@@ -116,6 +117,7 @@ class Service:
         self._links = links
         self._object_watches = watches
         """None if the server has no replicated object."""
+        self._gate = Gate(server, watches.runner.machine if watches else None)
         self._watchers = WaitingRoom()
         self._next_barrier = -inf
         self._clients = self._request_bytes = 0
@@ -226,11 +228,14 @@ class Service:
                 leader = None if self._why_behind() else server.leader
                 has_room = self._clients <= client_port.CLIENTS_MAX // 2
                 now = server.statistics()
-                status = self._release, check(now).why, self._unconnected(), now.why_not_saved
+                not_saved = self._gate.censor(now.why_not_saved)
+                status = self._release, check(now).why, self._unconnected(), not_saved
                 return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
-            case ["open_session"]:
+            case ["open_session", *shown]:
+                await self._gate.check_session(self._command(shown[0]) if shown else None)
                 return await server.propose(open_request(new_session_id()))
             case ["propose", bytes(envelope)] if parse(envelope)[0] is Request.CLOSE:
+                await self._gate.check_session(None)
                 return await server.propose(envelope)
             case ["cancel", int(watch)]:
                 return await self._cancel(connection, watch)
@@ -240,15 +245,25 @@ class Service:
             case ["status"]:
                 await server.read_barrier()
                 return server.leader, server.term, self._members()
-            case ["change", str(old), str(new), str(address), bool(in_doubt)]:
+            case _:
+                return await self._perform_for_operator(request, connection)
+
+    async def _perform_for_operator(self, request: list[Any], connection: Connection) -> Any:
+        match request:
+            case ["change", str(old), str(new), str(address), str(token), bool(in_doubt)]:
+                await self._gate.check_operator(token)
                 return await self._change(old, new, address, in_doubt=in_doubt)
-            case ["transfer", str(to)]:
-                return await server.transfer_leadership(to or None)
-            case ["upgrade", int(version)]:
-                return await server.upgrade(version)
-            case ["backup"] | ["backup", str()]:  # only a `RestrictedService` needs the token
+            case ["transfer", str(to), str(token)]:
+                await self._gate.check_operator(token)
+                return await self._server.transfer_leadership(to or None)
+            case ["upgrade", int(version), str(token)]:
+                await self._gate.check_operator(token)
+                return await self._server.upgrade(version)
+            case ["backup", str(token)]:
+                await self._gate.check_operator(token)
                 return await self._begin_backup(connection)
             case ["backup_part", int(index), int(offset)] if offset >= 0:
+                # Only a connection whose backup was allowed has a snapshot to read.
                 return await self._read_backup(connection, index, offset)
             case _:
                 raise ProtocolError("it sent an unknown request")
@@ -295,29 +310,33 @@ class Service:
         """Propose a batch of commands as one entry."""
         if len(header) != HEADER_BYTES or parse(header)[0] is not Request.COMMAND:
             raise ProtocolError("it sent calls without the header of a command")
-        result = await self._server.propose(header + await self._validated(calls))
+        writes = list(map(self._command_or_error, calls))
+        screened = await self._gate.screen(writes)
+        refusals = [each for each in screened if isinstance(each, Exception)]
+        if len(refusals) == len(calls):  # then nothing is logged
+            for position, refusal in enumerate(refusals):
+                await answers.add(position, refusal)
+            return
+        result = await self._server.propose(header + await self._encode(screened))
         for position, each in enumerate(result if type(result) is Results else [result]):
             is_error = isinstance(each, (Failed, WithoutResult))
-            await answers.add(position, error_of(each) if is_error else each)
+            answer = await self._gate.error_for(writes[position], each) if is_error else each
+            await answers.add(position, answer)
 
-    async def _validated(self, calls: list[bytes]) -> bytes:
-        """Decode a client's calls to check them, and encode them for the log.
-
-        A command that the servers do not know would stop all of them if it reached the log.
+    async def _encode(self, writes: list[Write | Exception]) -> bytes:
+        """Encode a client's calls for the log.
 
         A call that would delay or fail the rest of its batch is replaced by `GAP`. The client then
         sends that call again in a batch of its own.
         """
         machine = self._machine
-        if len(calls) == 1:
-            server, only = self._server, self._command(calls[0])
-            return await encode_call(machine, server.read_barrier, *only)
-        room = machine.call_bytes_max - len(calls) * CALL_OVERHEAD_BYTES
-        encoded = [GAP] * len(calls)
-        for position, call in enumerate(calls):
+        if len(writes) == 1 and isinstance(writes[0], Write):
+            return await encode_call(machine, self._server.read_barrier, writes[0])
+        room = machine.call_bytes_max - len(writes) * CALL_OVERHEAD_BYTES
+        encoded = [GAP] * len(writes)
+        for position, write in enumerate(writes):
             try:
-                path, command, args, kwargs = self._command(call)
-                own = encode_at_once(machine, path, command, args, kwargs)
+                own = encode_at_once(machine, write) if isinstance(write, Write) else None
             except (TypeError, ValueError):
                 continue
             if own and len(own) <= room:
@@ -325,24 +344,34 @@ class Service:
                 room -= len(own)
         return join_calls(encoded)
 
-    def _command(self, call: bytes) -> tuple[Path, CommandMethod, tuple[()], dict[str, Any]]:
-        name, plain, schema, is_untyped = _decode_call(call)
+    def _command_or_error(self, call: bytes) -> Write | Exception:
+        try:
+            return self._command(call)
+        except TypeError as error:
+            return error
+
+    def _command(self, call: bytes) -> Write:
+        """Decode a client's command. One that the servers do not know would stop all of them."""
+        token, name, plain, schema, is_untyped = _decode_call(call)
         path, command = self._machine.find_by_name(name)
         if is_untyped:
             command.check_untyped_client()
         try:
-            return path, command, (), command.client_arguments(plain, schema)
+            arguments = command.client_arguments(plain, schema)
         except Exception as error:
             raise TypeError(_unreadable(name, error)) from error
+        return Write(path, command, (), arguments, self._gate.caller_of(token))
 
     async def _read(self, read_id: bytes, calls: list[bytes], answers: Answers) -> None:
         """Answer a batch of queries after one read barrier; concurrently if `in_thread`."""
+        is_stale = read_id[protocol.READ_ID_BYTES :] == protocol.STALE
+        look = self._look_with_age if is_stale else self._look
 
         async def answer(position: int, call: bytes) -> None:
             result: bytes | Exception | None = None
             try:
-                result = await self._look(self._query(call), b"%s%d" % (read_id, position))
-            except (CommandFailed, TypeError, ValueError) as error:
+                result = await look(self._query(call), b"%s%d" % (read_id, position))
+            except (CommandFailed, Denied, TypeError, ValueError) as error:
                 result = error
             except Exception:  # leave the answer None, so that the client repeats this query alone
                 if len(calls) == 1:
@@ -357,7 +386,7 @@ class Service:
             finally:
                 self._request_bytes -= TASK_BYTES
 
-        if read_id[protocol.READ_ID_BYTES :] != protocol.STALE:
+        if not is_stale:
             await self._server.read_barrier()
         asked = [(position, call) for position, call in enumerate(calls) if call != GAP]
         if self._machine.in_thread and len(calls) > 1:
@@ -387,6 +416,12 @@ class Service:
         if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
             self._keep_answer(read_id, answer)
         return answer
+
+    async def _look_with_age(self, query: Query, read_id: bytes) -> bytes:
+        is_kept = read_id in self._slow_answers  # then it is from an earlier state
+        current_at = -inf if is_kept else self._watches.runner.current_at
+        answer = await self._look(query, read_id)
+        return protocol.AGE.pack(trio.current_time() - current_at) + answer
 
     async def _watch(self, call: bytes, seen: bytes, read_id: bytes, *, wait: bool) -> Any:
         """Return the query's answer once its digest is not `seen`; None if the poll ends first."""
@@ -431,9 +466,10 @@ class Service:
 
     def _query(self, call: bytes) -> Query:
         """Decode a client's query."""
-        name, plain, schema, is_untyped = _decode_call(call)
+        token, name, plain, schema, is_untyped = _decode_call(call)
+        caller = self._gate.caller_of(token)
         if name == SHOW:
-            return Query((), select, (), plain, to_json)
+            return Query((), _show, (caller, plain.get("field")), {}, to_json)
         path, query = find_query(self._machine, name)
         if is_untyped:
             query.check_untyped_client()
@@ -441,7 +477,7 @@ class Service:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
             raise MachineTooOld(_unreadable(name, error)) from error
-        return Query(path, query.method, (), arguments, query.encode_answer)
+        return Query(path, query.method, (), arguments, query.encode_answer, caller)
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
         """Keep an answer in case its read is repeated.
@@ -503,6 +539,11 @@ def describe_release(machine: StateMachine) -> str:
     return f"{machine.version} ({crc32(repr((machine.release, identity)).encode()):08x})"
 
 
+def _show(state: object, caller: str, field: str) -> Any:
+    check_operator(state, caller)
+    return select(state, field)
+
+
 def _is_batch(request: list[Any]) -> bool:
     """Return whether a request is `["propose" or "read", a header, the calls]`."""
     if tuple(map(type, request)) != (str, bytes, list):  # a `match` takes ten times as long
@@ -512,19 +553,19 @@ def _is_batch(request: list[Any]) -> bool:
     return is_valid and kind in ("propose", "read")
 
 
-def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None, bool]:
-    """Return a call's name, arguments and their schema, and whether the client lacks types."""
+def _decode_call(data: bytes) -> tuple[str, str, dict[str, Any], bytes | None, bool]:
+    """Return a call's token, name, arguments and their schema, and whether it lacks types."""
     try:
-        call = cbor2.loads(data)
+        token, call = split_credential(data)
     except Exception as error:
         raise TypeError(_unreadable("the call", error)) from error
     if type(call) is list and tuple(map(type, call)) == (str, dict, bytes):  # as in `_is_batch`
-        return call[0], call[1], call[2], False
+        return token, call[0], call[1], call[2], False
     match call:
         case [str(name), dict(arguments)]:
-            return name, arguments, None, False
+            return token, name, arguments, None, False
         case [str(name), dict(arguments), bytes(schema), True]:
-            return name, arguments, schema, True
+            return token, name, arguments, schema, True
         case _:
             raise TypeError("a call consists of a name and arguments")
 

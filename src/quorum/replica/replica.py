@@ -38,12 +38,14 @@ from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import CommandMethod, Path, command_of, marked
 from quorum.objects.expiring import Expiring
-from quorum.objects.listeners import never_changes
+from quorum.objects.guarded import caller_of
 from quorum.objects.large_results import decode_command_result, is_large_answer, is_simulated
+from quorum.objects.listeners import never_changes
 from quorum.objects.object_graph import field_names
-from quorum.objects.replicated_object import Replicated, part_of, with_sessions
+from quorum.objects.replicated_object import Replicated, Write, part_of, with_sessions
 from quorum.objects.running import serving
 from quorum.pending.futures import differs
+from quorum.remote.methods import describe_query, find_query
 from quorum.remote.service import Service
 from quorum.replica.expiry import expire_while_leading
 from quorum.replica.trial_snapshots import try_snapshots
@@ -88,12 +90,14 @@ class Replica(Generic[S]):
     stopped, all methods raise `Stopped`.
     """
 
-    def __init__(self, session: LocalClient, path: Path = (), *, patient: bool = False) -> None:
+    def __init__(
+        self, session: LocalClient, path: Path = (), *, patient: bool = False, caller: str = ""
+    ) -> None:
         self.server: Server = session.server
         """The server in this process: its leader, members and statistics."""
         self._session = session
         self._path = path
-        self._patient = patient
+        self._patient, self._caller = patient, caller
         self._in_thread = session.machine.in_thread
 
     if not TYPE_CHECKING:  # type checkers say so themselves
@@ -125,14 +129,20 @@ class Replica(Generic[S]):
             Stopped: the server here has stopped; the text gives the outcome.
 
         """
-        return await self._write(command, args, kwargs).result()
+        queued = self._write(command, args, kwargs)
+        if self._caller:
+            machine = self._session.machine
+            write = Write(self._path, machine.find(self._path, command), args, kwargs, self._caller)
+            await self._session.read_barrier(patient=self._patient)
+            await self.server.look(partial(machine.check_write, write))
+        return await queued.result()
 
     def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
         session = self._session
         known = session.machine.find(self._path, command)
-        call = self._path, known, args, kwargs
+        call = Write(self._path, known, args, kwargs, self._caller)
         batches = session.patient_writes if self._patient else session.writes
-        request = encode_at_once(session.machine, *call) or call
+        request = encode_at_once(session.machine, call) or call
         return QueuedCall(batches, partial(_decode_or_postpone, known), request, known)
 
     async def do_or_undo(
@@ -194,6 +204,17 @@ class Replica(Generic[S]):
         result: R = await self._session.queries.answer(self._query(question, args, kwargs))
         return result
 
+    async def look_with_age(
+        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, float]:
+        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+
+        The age stays below about a second while the server reaches a majority, and grows otherwise.
+        It is infinite if it is unknown, as after a restart without a majority.
+        """
+        current_at = self._session.queries.current_at
+        return await self.look(question, *args, **kwargs), current_time() - current_at
+
     def peek(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
@@ -220,7 +241,12 @@ class Replica(Generic[S]):
     def _query(self, question: Callable[..., Any], args: Any, kwargs: Any) -> Query:
         if marked(question) is not None:
             raise TypeError(f"{command_of(question)} is a command: use `do`")
-        return Query(self._path, question, args, kwargs)
+        if not self._caller:
+            return Query(self._path, question, args, kwargs)
+        machine = self._session.machine
+        name = describe_query(machine.state_type, self._path, question).name_at(self._path)
+        _, known = find_query(machine, name)
+        return Query(self._path, known.method, (), known.bind(args, kwargs), caller=self._caller)
 
     def watch(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -240,6 +266,14 @@ class Replica(Generic[S]):
         """Return whether this server does its part; answer a readiness probe with this."""
         return await self.server.is_ready()
 
+    def with_token(self, token: str) -> Replica[S]:
+        """Return a replica whose calls a `Guarded` class checks, as for a client with this token.
+
+        Its queries must be public methods, and its calls may raise `Denied`. `server` is unchecked.
+        """
+        caller = caller_of(token) if self._session.machine.is_guarded else ""
+        return Replica(self._session, self._path, patient=self._patient, caller=caller)
+
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
 
@@ -249,7 +283,8 @@ class Replica(Generic[S]):
         chosen = choose(state)
         for name in field_names(state.__class__) or ():
             if getattr(state, name) is chosen:
-                return Replica(self._session, (*self._path, name), patient=self._patient)
+                path = (*self._path, name)
+                return Replica(self._session, path, patient=self._patient, caller=self._caller)
         raise TypeError(f"{chosen!r:.100} is not the value of a field of {type(state).__name__}")
 
     def _claim(
@@ -257,7 +292,7 @@ class Replica(Generic[S]):
         act: Callable[[Replica[S]], Awaitable[R]],
         undo: Callable[[Replica[S], R], Awaitable[object]],
     ) -> Claim[R]:
-        patient = Replica[S](self._session, self._path, patient=True)
+        patient = Replica[S](self._session, self._path, patient=True, caller=self._caller)
         return Claim(self._session.claims, partial(act, patient), partial(undo, patient))
 
     @property
@@ -271,7 +306,7 @@ class Replica(Generic[S]):
 
 def _sharing_key(query: Query) -> Hashable:
     """Return a key that another watch has only if its results are certainly the same."""
-    function, arguments = query.function, (*query.args, *query.kwargs.items())
+    function, arguments = query.function, (query.caller, *query.args, *query.kwargs.items())
     if not (isinstance(function, FunctionType) and never_changes(arguments)):
         return object()
     # Each evaluation of a lambda makes a new function. They are alike if they capture nothing.
@@ -362,7 +397,7 @@ class LocalClient:
             return self._propose(header + join_calls(batch.requests()))
 
         if type(first.request) is not bytes:
-            first.request = await encode_call(self.machine, catch_up, *first.request)
+            first.request = await encode_call(self.machine, catch_up, first.request)
         answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
         batch.settle(answer if len(batch.calls) > 1 else [answer])
 
@@ -469,6 +504,7 @@ async def open_replica(
     ):
         session = LocalClient(server, machine, random or Random(), claims, bytes_max)
         nursery.start_soon(session.keep_watches_current)
+        nursery.start_soon(session.queries.measure_age)
         await nursery.start(activate_release, server, machine)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))

@@ -58,6 +58,8 @@ def _called(command: bytes) -> str | None:
     match _plain(without_envelope(command)):
         case [str(name), dict(), *_]:
             return name
+        case [str(_caller), bytes(call)]:
+            return _called(call)
     return None
 
 

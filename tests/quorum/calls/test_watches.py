@@ -114,14 +114,14 @@ async def test_equal_watches_share_one_run(open_shop, runs):
     ],
 )
 async def test_a_watch_of_a_key_wakes_only_for_it(open_shop, runs, name, query, write, rest):
-    """Neither another key nor a command of the application concerns it."""
+    """Neither another key nor another battery concerns it."""
     async with open_shop() as (shop, watchers):
         part = shop.part(lambda it: getattr(it, name))
         await part.do(write, "a", *rest)
         seen = [watchers.follow(part.watch(query, key)) for key in "abcd"]
         await until(watchers.are_idle)
         runs.clear()
-        await shop.do(Shop.order)
+        await shop.part(lambda it: it.names).do(Set.add, "eva")
         await part.do(write, "other", *rest)
         await part.do(write, "d", *rest)
         await until(lambda: len(seen[-1]) == 2)

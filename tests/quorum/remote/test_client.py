@@ -121,11 +121,17 @@ async def test_a_stale_read_and_a_watch_outlast_the_majority(servers, nursery):
         nursery.start_soon(follow)
         await until(lambda: seen and watch.connected)
         await servers.replicas["b"].read(App.get)
+        await until(lambda: servers.replicas["a"]._session.queries.current_at > -inf)
         servers.links["b"].send = lambda _sends: None
+        cut = trio.current_time()
         await until(lambda: not watch.connected)
         with pytest.raises(quorum.Unavailable):
             await client.read(App.get)
         assert await client.look(App.get) == 1
+        outage = trio.current_time() - cut
+        total, age = await client.look_with_age(App.get)
+        assert total == 1
+        assert outage <= age < inf
         del servers.links["b"].send
         await until(lambda: watch.connected)
         await servers.replicas["a"].do(App.add, 1)

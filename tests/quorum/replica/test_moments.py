@@ -8,6 +8,7 @@ from quorum.calls.releases import encode_at_once
 from quorum.core.messages import Entries, Kind
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import command_of, encode
+from quorum.objects.replicated_object import Write
 from quorum.testing import open_cluster
 
 
@@ -70,7 +71,7 @@ def test_numbers_grow_through_the_upgrade_a_snapshot_and_a_recovery():
     machine, restored, buy = Replicated(Shop()), Replicated(Shop()), encode(Shop.buy)
     apply(machine, 6, machine.encode_schema())
     apply(machine, 7, buy)
-    assert encode_at_once(machine, (), command_of(Shop.buy), (), {}) is None
+    assert encode_at_once(machine, Write((), command_of(Shop.buy), (), {})) is None
     apply(machine, 8, machine.encode_numbering())
     apply(machine, 9, join_calls([buy] * 4))
     restored.restore(machine.snapshot())

@@ -6,7 +6,6 @@ Threads read and write the pages, so that a slow disk or a large transaction del
 from __future__ import annotations
 
 import os
-import resource
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -28,6 +27,7 @@ from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.shared import SharedPages, lease_time
 from quorum_sqlite.writer import Writer, log
 from quorumkit.nursery import background_tasks
+from quorumkit.system import allow_open_files
 
 CONNECTIONS_MAX = 4096
 """Further connections are refused. A low limit of open files lowers this number."""
@@ -196,13 +196,7 @@ def _listen(directory: Path) -> socket.socket:
 
 def _connection_limit() -> int:
     """Raise the limit of open files if that is allowed, and return how many connections fit."""
-    wanted = RESERVED_FILES + FILES_PER_CONNECTION * CONNECTIONS_MAX
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    files, allowed = (wanted if it == resource.RLIM_INFINITY else min(it, wanted) for it in limits)
-    if files < allowed:
-        with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, limits[1]))
-            files = allowed
+    files = allow_open_files(RESERVED_FILES + FILES_PER_CONNECTION * CONNECTIONS_MAX)
     return max(1, (files - RESERVED_FILES) // FILES_PER_CONNECTION)
 
 

@@ -28,6 +28,7 @@ from quorum.errors import (
     ChangeRefused,
     ClusterRecovered,
     ConfigError,
+    Denied,
     Indeterminate,
     MachineTooOld,
     Overloaded,
@@ -71,6 +72,8 @@ HUNG_UP_SECONDS: Final = 25.0
 
 TIMER_SECONDS_MIN: Final = 0.01
 """The least time between two searches for requests whose time is over."""
+
+_REFUSALS: Final = (TypeError, ValueError, ChangeRefused, Denied)
 
 
 class Transmit(NamedTuple):
@@ -124,6 +127,10 @@ class ClientCore:
         self._session: SessionWindow | None = None
         self._opening: ClientRequest | None = None
         """The request that opens the next session."""
+        self._needs_sponsor = False
+        """True if the servers open a session only for a write that their class allows."""
+        self._sponsor: RemoteCall[Any] | None = None
+        """The write that `_opening` shows to them for that purpose."""
         self._connections: list[ClientConnection] = []
         self._current: ClientConnection | None = None
         self._was_connected = self._needs_better_server = False
@@ -251,13 +258,20 @@ class ClientCore:
         session = self._session
         if session is None or session.is_stale(now):
             if self._opening not in self._requests:
-                call = RemoteCall(OPEN_SESSION, (), list, View())
-                self._opening = self._begin([call], inf, now)
+                self._open_session(now)
             return
         while self._unnumbered and session.has_room:
             if (request := self._unnumbered.popleft()).waiting:
                 request.session, request.sequence = session, session.take_number()
                 self._queue.append(request)
+
+    def _open_session(self, now: float) -> None:
+        writes = (call for request in self._unnumbered for call in request.calls if call)
+        self._sponsor = next(writes, None) if self._needs_sponsor else None
+        shown = (self._sponsor.data,) if self._sponsor else ()
+        if shown or not self._needs_sponsor:
+            call = RemoteCall(OPEN_SESSION, shown, list, View())
+            self._opening = self._begin([call], inf, now)
 
     def _send_queue(self, connection: ClientConnection, now: float) -> None:
         assert connection.greeting is not None
@@ -326,7 +340,9 @@ class ClientCore:
         for position, answer in protocol.answers_of(answers, len(request.calls)):
             if (call := request.calls[position]) is None:
                 continue
-            if answer is not None:
+            if request.in_doubt and isinstance(answer, Denied | TypeError):
+                self._end_call(request, position, _refused_repetition(answer))
+            elif answer is not None:
                 self._end_call(request, position, answer)
             elif len(request.calls) > 1:  # the server has left it out, and wants it alone
                 self._remove_call(request, position)
@@ -362,8 +378,8 @@ class ClientCore:
                 self._fail(request, indeterminate("the client's session has ended", error))
             else:
                 self._unnumbered.appendleft(request)
-        elif request.in_doubt and isinstance(error, TypeError | ValueError | ChangeRefused):
-            self._fail(request, indeterminate("a repetition of the request was refused", error))
+        elif request.in_doubt and isinstance(error, _REFUSALS):
+            self._fail(request, _refused_repetition(error))
         else:
             self._choice.note_success(connection.server)
             self._fail(request, error)
@@ -418,6 +434,16 @@ class ClientCore:
             if call is not None:
                 self._end_call(request, position, copy(error))
         if request is self._opening and not self.is_closed:
+            self._fail_unnumbered(error)
+
+    def _fail_unnumbered(self, error: Exception) -> None:
+        """Pass the error of `_opening` on to the writes that it concerns."""
+        if (sponsor := self._sponsor) is not None:  # the next write may have another token
+            if (request := sponsor.request) is not None:
+                self._end_call(request, request.calls.index(sponsor), error)
+        elif isinstance(error, Denied):
+            self._needs_sponsor = True
+        else:
             while self._unnumbered:
                 self._fail(self._unnumbered.popleft(), error)
 
@@ -553,6 +579,10 @@ class ClientCore:
 def closed(*, in_doubt: bool) -> Stopped:
     """Return the error for a call of a client that is closed."""
     return Stopped("this client is closed", in_doubt=in_doubt)
+
+
+def _refused_repetition(error: Exception) -> Exception:
+    return indeterminate("a repetition of the request was refused", error)
 
 
 def _recovered(*, in_doubt: bool) -> ClusterRecovered:

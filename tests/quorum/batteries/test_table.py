@@ -1,0 +1,392 @@
+"""Tables: indexes, undo, watches that sleep, and a rollout that adds a field and an index."""
+
+from collections.abc import Mapping
+from contextlib import asynccontextmanager, suppress
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import wraps
+from itertools import count
+from threading import Event, Thread
+from typing import Any
+
+import pytest
+import trio
+from attrs import define, evolve, field, frozen, make_class
+from hypothesis import given
+from hypothesis import strategies as st
+
+import quorum
+from quorum import Replicated, command
+from quorum.batteries import Table
+from quorum.objects import listeners
+from quorum.objects.listeners import Listener
+from quorum.objects.topics import EVERYTHING, noting_reads
+from quorum.testing import open_cluster
+from tests.quorum.calls.test_releases import NAMES, Cluster
+from tests.quorum.calls.test_slow_calls import parts
+from tests.quorum.calls.test_watches import Watchers, runs  # noqa: F401 - a fixture
+from tests.quorum.disk_cluster import until
+from tests.quorum.objects.test_replicated_object import log
+
+
+@frozen
+class Order:
+    customer: str
+    tags: frozenset[str] = frozenset()
+    notes: Mapping[str, str] = field(factory=dict)
+
+    @property
+    def initial(self) -> str:
+        return self.customer[0]
+
+
+def fails_afterwards(method):
+    @wraps(method)
+    def wrapper(*args, **kwargs):
+        method(*args, **kwargs)
+        raise ValueError("an invariant is broken")
+
+    return wrapper
+
+
+@define
+class Shop:
+    orders: Table[int, Order] = field(factory=Table)
+    is_open: bool = True
+
+    @command
+    def write(self, changes: list[tuple[int, Order | None]], fails: bool = False) -> None:
+        for key, order in changes:
+            if order is None:
+                self.orders.pop(key)
+            else:
+                self.orders.put(key, order)
+        if fails:
+            raise ValueError("it has changed its mind")
+
+    @command
+    def try_both(self) -> None:
+        self.write([(1, Order("eva"))])
+        with suppress(ValueError):
+            self.write([(1, None), (2, Order("bo"))], fails=True)
+
+    @fails_afterwards
+    @command
+    def break_invariant(self) -> None:
+        self.orders.put(3, Order("cy"))
+
+    @command
+    def close(self) -> None:
+        self.is_open = False
+
+    @command
+    def begin_again(self) -> None:
+        self.orders = Table()
+
+    def of(self, customer: str) -> list[int]:
+        return [key for key in self.orders.where("customer", customer) if self.is_open]
+
+    def with_table(self) -> tuple[bool, Table[int, Order]]:
+        return 0 in self.orders, self.orders
+
+
+@define
+class Bazaar(Shop):
+    hidden: list[int] = field(factory=list)
+
+    @command
+    def hide(self, key: int) -> None:
+        self.hidden.append(key)
+
+    def shown(self) -> list[int]:
+        return [key for key in self.orders if key not in self.hidden]
+
+
+def matching(rows, condition):
+    return [(key, row) for key, row in sorted(rows.items()) if condition(key, row)]
+
+
+QUERIES: list[tuple[Any, Any]] = [
+    (len, len),
+    (list, sorted),
+    (lambda table: table.get(1), lambda rows: rows.get(1)),
+    (lambda table: 2 in table, lambda rows: 2 in rows),
+    (
+        lambda table: list(table.where("initial", "e").items()),
+        lambda rows: matching(rows, lambda _, row: row.initial == "e"),
+    ),
+    (
+        lambda table: list(table.where("tags", "a").items()),
+        lambda rows: matching(rows, lambda _, row: "a" in row.tags),
+    ),
+    (
+        lambda table: table.distinct("customer"),
+        lambda rows: sorted({row.customer for row in rows.values()}),
+    ),
+    (
+        lambda table: list(table.scan(1, 4, limit=2).items()),
+        lambda rows: matching(rows, lambda key, _: 1 <= key < 4)[:2],
+    ),
+]
+"""Each query of a table, with the same question to a dict."""
+
+ORDERS = st.builds(
+    Order, st.sampled_from(["eva", "ed", "bo"]), st.frozensets(st.sampled_from("ab")), st.just({})
+)
+CHANGES = st.lists(st.tuples(st.integers(0, 4), st.none() | ORDERS), max_size=4)
+
+
+@given(st.lists(st.tuples(CHANGES, st.booleans()), max_size=8))
+def test_a_table_agrees_with_a_dict_and_reports_each_change(commands):
+    """Indexes that were kept current agree with new ones, also after commands that have raised."""
+    machine, rows = Replicated(Shop()), dict[int, Order]()
+    listener, table = Listener((), Shop.of, machine.state), machine.state.orders
+    machine.listeners.add(listener)
+    for changes, fails in commands:
+        before = []
+        for query, _ in QUERIES:
+            with noting_reads() as topics:
+                before.append((query(table), topics))
+        listener.changed.clear()
+        machine.apply(log(quorum.encode(Shop.write, changes, fails)))
+        if not fails:
+            rows = {key: row for key, row in (rows | dict(changes)).items() if row}
+        for (query, model), (result, topics) in zip(QUERIES, before, strict=True):
+            assert query(table) == query(deepcopy(table)) == model(rows)
+            assert query(table) == result or topics & listener.changed
+        assert EVERYTHING not in listener.changed
+
+
+def test_an_inner_command_is_undone_alone_also_without_a_server():
+    """So a unit test sees what a cluster does."""
+    shop = Shop()
+    shop.try_both()
+    assert shop.orders.scan() == {1: Order("eva")}
+
+
+def test_an_exception_of_a_decorator_undoes_the_command():
+    """For the caller, the command has raised."""
+    machine = Replicated(Shop())
+    (result,) = machine.apply(log(quorum.encode(Shop.break_invariant)))
+    assert "invariant" in result.reason
+    assert not machine.state.orders
+
+
+@pytest.mark.parametrize("has_index", [False, True])
+def test_no_write_depends_on_the_indexes_that_its_server_has(has_index):
+    """A property raises for one row. That fails the readers of its index, until the row is gone."""
+    table = Table({1: Order("eva")})
+    if has_index:
+        table.where("initial", "e")
+    table.put(2, Order(""))
+    with pytest.raises(IndexError):
+        table.where("initial", "e")
+    table.pop(2)
+    assert list(table.where("initial", "e")) == [1]
+
+
+def test_a_write_waits_for_a_thread_that_builds_an_index():
+    """Otherwise that index would lack the write for ever."""
+    building, written = Event(), Event()
+
+    class Slow(str):
+        __slots__ = ()
+
+        @property
+        def text(self):
+            building.set()
+            written.wait(0.1)
+            return str(self)
+
+    table = Table({1: Slow("old")})
+    query = Thread(target=table.distinct, args=["text"])
+    query.start()
+    building.wait()
+    table.put(1, Slow("new"))
+    written.set()
+    query.join()
+    assert table.distinct("text") == ["new"]
+
+
+@dataclass
+class Open:
+    name: str
+
+
+@frozen
+class WithList:
+    items: tuple[list[str], ...]
+
+
+@pytest.mark.parametrize(
+    "kind", [Table[int, Open], Table[int, WithList], dict[str, Table[int, dict[str, int]]]]
+)
+def test_rows_that_could_change_in_place_are_refused(kind):
+    """No index, undo or watch would know of such a change."""
+    app = make_class("App", {"more": field(type=kind, factory=kind)}, bases=(Shop,))
+    with pytest.raises(quorum.ConfigError, match="must be immutable"):
+        Replicated(app())
+
+
+@pytest.fixture(params=["replica", "client"])
+def open_shop(request):
+    @asynccontextmanager
+    async def opened(kind=Shop):
+        address, options = parts()
+        async with (
+            quorum.open_replica("a", kind(), **options) as replica,
+            quorum.connect(address, kind) as client,
+            trio.open_nursery() as nursery,
+        ):
+            await replica.do(Shop.write, [(1, Order("eva", notes={"door": "left"}))])
+            yield replica if request.param == "replica" else client, Watchers(replica, nursery)
+            nursery.cancel_scope.cancel()
+
+    return opened
+
+
+async def test_a_watch_runs_only_for_what_it_has_read(open_shop, runs):  # noqa: F811
+    """That holds for a method of the application, and for one of the table."""
+    async with open_shop() as (shop, watchers):
+        orders = shop.part(lambda it: it.orders)
+        seen = [watchers.follow(shop.watch(Shop.of, name)) for name in ("eva", "ed", "bo")]
+        watchers.follow(orders.watch(Table.get, 1))
+        await until(watchers.are_idle)
+        runs.clear()
+        await shop.do(Shop.write, [(2, Order("cy"))])
+        await orders.do(Table.put, 3, Order("bo"))
+        await until(lambda: seen[-1] == [[], [3]])
+        assert {(*each.args, *each.kwargs.values()) for each in runs} == {("bo",)}
+        assert await orders.read(Table.where, "customer", "bo") == {3: Order("bo")}
+
+
+@pytest.mark.parametrize(
+    ("kind", "query", "change"),
+    [
+        (Shop, (Shop.of, "eva"), (Shop.close,)),
+        (Shop, (Shop.of, "eva"), (Shop.begin_again,)),
+        (Shop, (Shop.with_table,), (Shop.write, [(1, None)])),
+        (Bazaar, (Bazaar.shown,), (Bazaar.hide, 1)),
+    ],
+    ids=["a field", "another table", "a table in the result", "a list"],
+)
+async def test_a_watch_misses_no_change_beside_its_topics(open_shop, kind, query, change):
+    """The query has read a table, but its result depends on more."""
+    async with open_shop(kind) as (shop, watchers):
+        seen = watchers.follow(shop.watch(*query))
+        await until(watchers.are_idle)
+        await shop.do(*change)
+        await until(lambda: len(seen) == 2)
+
+
+async def test_a_watch_misses_nothing_among_too_many_topics(open_shop, monkeypatch):
+    """The listener then forgets them."""
+    monkeypatch.setattr(listeners, "TOPICS_MAX", 1)
+    async with open_shop() as (shop, watchers):
+        seen = watchers.follow(shop.watch(Shop.of, "eva"))
+        await until(watchers.are_idle)
+        await shop.do(Shop.write, [(1, None)])
+        await until(lambda: seen == [[1], []])
+
+
+async def test_a_watch_goes_on_after_a_snapshot_of_the_leader(autojump_clock):
+    """That replaces the table without a command. Unused watches leave no listener behind."""
+    async with open_cluster(Table[int, Order], config=quorum.Config(tail_entries=0)) as cluster:
+        leader = await cluster.leader()
+        writer, away = (cluster.replicas[it.id] for it in (leader, cluster.followers(leader)[0]))
+        async with trio.open_nursery() as nursery:
+            seen = Watchers(away, nursery).follow(away.watch(len))
+            await writer.do(Table.put, 1, Order("eva"))
+            await until(lambda: seen == [0, 1])
+            cluster.network.isolate(away.server.id)
+            await trio.sleep(5)
+            await writer.do(Table.put, 2, Order("eva"))
+            await leader.take_snapshot()
+            cluster.network.heal()
+            await until(lambda: seen == [0, 1, 2])
+            assert away.server.counters().snapshots_received
+            nursery.cancel_scope.cancel()
+        await until(lambda: not away._session.machine.listeners)
+
+
+@frozen
+class OldTicket:
+    owner: str
+
+
+@define
+class OldDesk:
+    tickets: Table[int, OldTicket] = field(factory=Table)
+
+    @command
+    def open(self, number: int, owner: str) -> int:
+        self.tickets.put(number, OldTicket(owner))
+        return len(self.tickets.where("owner", owner))
+
+
+@frozen
+class NewTicket:
+    owner: str
+    priority: int = 0
+
+
+@define
+class NewDesk:
+    tickets: Table[int, NewTicket] = field(factory=Table)
+    reasons: Table[int, str] = field(factory=Table)
+
+    @command
+    def open(self, number: int, owner: str) -> int:
+        self.tickets.put(number, NewTicket(owner))
+        return len(self.tickets.where("owner", owner))
+
+    @command
+    def escalate(self, number: int, reason: str) -> None:
+        self.tickets.put(number, evolve(self.tickets[number], priority=1))
+        self.reasons.put(number, reason)
+
+    def with_priority(self, priority: int) -> list[int]:
+        return list(self.tickets.where("priority", priority))
+
+
+async def test_tables_gain_a_field_and_an_index_in_a_rollout_under_writes(autojump_clock):
+    """The new index works at once, on the old rows. One server goes back and forth meanwhile."""
+    acknowledged, numbers = set(), count()
+
+    async def keep_writing(name):
+        for number in numbers:
+            with suppress(quorum.Stopped):
+                desk = cluster.replicas[name]
+                await desk.do(type(desk._state).open, number, name)
+                acknowledged.add(number)
+            await trio.sleep(0.1)
+
+    async def roll_out(release, name):
+        before = set(acknowledged)
+        desk = await cluster.start(release, name)
+        await until(lambda: len(acknowledged) > len(before) + 50)
+        await desk.server.take_snapshot()
+        if release is NewDesk:
+            assert before <= set(await desk.read(NewDesk.with_priority, 0))
+        assert not any(it.server.statistics().last_difference for it in cluster.replicas.values())
+        return desk
+
+    async with trio.open_nursery() as nursery:
+        cluster = Cluster(nursery)
+        await cluster.start(OldDesk, *NAMES)
+        for name in NAMES:
+            nursery.start_soon(keep_writing, name)
+        await until(lambda: 0 in acknowledged)
+        ann = await roll_out(NewDesk, "ann")
+        urgent = Watchers(ann, nursery).follow(ann.watch(NewDesk.with_priority, 1))
+        for release in (NewDesk, OldDesk, NewDesk):
+            await roll_out(release, "bob")
+        with pytest.raises(ValueError, match="is new in this release"):
+            await ann.do(NewDesk.escalate, 0, "too early")
+        await roll_out(NewDesk, "cem")
+        await ann.do(NewDesk.escalate, 0, "a fire")
+        await until(lambda: urgent == [[], [0]])
+        index, servers = ann.server.applied_index, [it.server for it in cluster.replicas.values()]
+        await until(lambda: all(server.statistics().compared >= index for server in servers))
+        assert not any(server.statistics().last_difference for server in servers)
+        nursery.cancel_scope.cancel()
