@@ -23,7 +23,7 @@ from quorum.objects.records import is_frozen, types_in
 from quorum.objects.topics import EVERYTHING, announce, note_change, note_read
 from quorum.objects.transactions import on_failure
 
-K = TypeVar("K")
+K = TypeVar("K", bound=Any)  # any type that can be sorted
 V = TypeVar("V")
 
 _ALL: Final = ""

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 from quorum.errors import Denied
-from quorum.machine.state_machine import Failed, WithoutResult, error_of
 from quorum.objects.guarded import caller_of, check_operator, is_operator
 from quorum.objects.replicated_object import Replicated, Write
 from quorum.trio.server import Server
@@ -54,17 +53,13 @@ class Gate:
             check = partial(check_operator, caller=caller_of(token))
             await self._read(partial(self._guarded.look, check))
 
-    async def error_for(
-        self, write: Write | Exception, result: Failed | WithoutResult
-    ) -> Exception:
-        """Return the error of a command that was applied. Only an operator gets its traceback."""
-        error = error_of(result)
+    async def hide_traceback(self, error: Exception, write: Write | Exception) -> None:
+        """Remove the traceback from the error of a command, unless an operator has called that."""
         if self._guarded is not None:
             caller = write.caller if isinstance(write, Write) else caller_of("")
             may_see = partial(self._guarded.look, partial(is_operator, caller=caller))
             if not await self._server.look(may_see):
                 error.__cause__ = None
-        return error
 
     def censor(self, problem: str) -> str:
         """Return what any client may know of a problem whose text can quote stored values."""

@@ -41,7 +41,7 @@ from quorum.machine.session_requests import (
     open_request,
     parse,
 )
-from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult
+from quorum.machine.state_machine import Failed, Results, StateMachine, WithoutResult, error_of
 from quorum.net import client_port
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.connection import Connection
@@ -317,10 +317,15 @@ class Service:
             for position, refusal in enumerate(refusals):
                 await answers.add(position, refusal)
             return
-        result = await self._server.propose(header + await self._encode(screened))
+        try:
+            result = await self._server.propose(header + await self._encode(screened))
+        except CommandFailed as error:  # a single call fails in this way
+            await self._gate.hide_traceback(error, writes[0])
+            raise
         for position, each in enumerate(result if type(result) is Results else [result]):
-            is_error = isinstance(each, (Failed, WithoutResult))
-            answer = await self._gate.error_for(writes[position], each) if is_error else each
+            answer = error_of(each) if isinstance(each, (Failed, WithoutResult)) else each
+            if isinstance(answer, CommandFailed):
+                await self._gate.hide_traceback(answer, writes[position])
             await answers.add(position, answer)
 
     async def _encode(self, writes: list[Write | Exception]) -> bytes:

@@ -219,7 +219,9 @@ class WithList:
 
 
 @pytest.mark.parametrize(
-    "kind", [Table[int, Open], Table[int, WithList], dict[str, Table[int, dict[str, int]]]]
+    "kind",
+    [Table[int, Open], Table[int, WithList], dict[str, Table[int, dict[str, int]]]],
+    ids=["class", "field", "nested"],
 )
 def test_rows_that_could_change_in_place_are_refused(kind):
     """No index, undo or watch would know of such a change."""

@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import Any
 
 import pytest
@@ -41,7 +40,7 @@ class Vault(Guarded):
         if self._is_operator(call.caller):
             return True
         if call.path == ("notes",):
-            return call.arguments["key"] == self.users.get(call.caller)
+            return bool(call.arguments["key"] == self.users.get(call.caller))
         return call.caller in self.users and call.path != ("users",)
 
     @command
@@ -126,7 +125,7 @@ async def test_each_kind_of_call_is_checked(kind):
             for token in ("", BO, caller_of(EVA)):
                 other = vault.with_token(token).part(notes)
                 await is_denied(other.do, Table.pop, "eva")
-                await is_denied(other.do_or_undo, lambda it: it.do(Table.pop, "eva"), None)
+                await is_denied(other.do_or_undo, lambda it: it.do(Table.pop, "eva"), print)
                 await is_denied(other.read, Table.get, "eva")
                 await is_denied(other.look, Table.get, "eva")
                 await is_denied(anext, other.watch(Table.get, "eva"))
@@ -184,13 +183,19 @@ async def test_only_an_operator_gets_the_state_or_manages_servers(tmp_path):
 @pytest.mark.parametrize("token", [EVA, ROOT])
 async def test_only_an_operator_gets_a_traceback(token):
     """Nobody gets the part of the state that Python attaches to an `AttributeError`."""
-    async with open_vault() as (_, client):
+
+    async def check(call, method):
+        with pytest.raises(AttributeError) as raised:
+            await call(method)
+        assert ("Traceback" in str(raised.value.__cause__)) == (token == ROOT)
+        assert raised.value.obj is None
+
+    async with open_vault() as (_, client), trio.open_nursery() as batch:
         vault = client.with_token(token)
-        for call in (partial(vault.do, Vault.fail), partial(vault.read, Vault.faulty)):
-            with pytest.raises(AttributeError) as raised:
-                await call()
-            assert ("Traceback" in str(raised.value.__cause__)) == (token == ROOT)
-            assert raised.value.obj is None
+        await check(vault.read, Vault.faulty)
+        await check(vault.do, Vault.fail)
+        for _ in range(3):
+            batch.start_soon(check, vault.do, Vault.fail)
 
 
 async def test_the_greeting_does_not_quote_a_value_that_cannot_be_saved():
