@@ -155,11 +155,8 @@ def plain(batch: int) -> Iterator[tuple[bytes, ...]]:
 
 
 def in_sessions(batch: int) -> Iterator[tuple[bytes, ...]]:
-    """Open the sessions, then give each command a session and a sequence number.
-
-    Their ids are the indices of these entries, and the first entry of the log is the no-op.
-    """
-    yield (open_request(),) * CLIENTS
+    """Open the sessions, then give each command a session and a sequence number."""
+    yield tuple(map(open_request, range(2, 2 + CLIENTS)))
     number = 0
     while True:
         requests = []

@@ -46,7 +46,7 @@ def run_of(first: int, payloads: Sequence[bytes]) -> Entries:
 def command_costs(rounds: int) -> dict[str, float]:
     """Return µs per command in a session, without an envelope, and without `Sessions`."""
     machine, sessions = Null(), Sessions(Null())
-    sessions.apply(run_of(1, [open_request()] * CLIENTS))
+    sessions.apply(run_of(1, [*map(open_request, range(1, CLIENTS + 1))]))
     least = dict.fromkeys(("session", "plain", "alone"), float("inf"))
     first, asked = CLIENTS + 1, 0
     for _ in range(rounds):
@@ -71,7 +71,7 @@ def command_costs(rounds: int) -> dict[str, float]:
 def table_costs(count: int) -> dict[str, float]:
     """Return the milliseconds to save and to restore a session table, and its size."""
     sessions = Sessions(Null(), sessions_max=count)
-    sessions.apply(run_of(1, [open_request()] * count))
+    sessions.apply(run_of(1, [*map(open_request, range(1, count + 1))]))
     for sequence in range(1, 11):
         requests = [command_request(key, sequence, 1, COMMAND) for key in range(1, count + 1)]
         sessions.apply(run_of(sequence * count + 1, requests))

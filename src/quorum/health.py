@@ -21,7 +21,7 @@ from attrs import frozen
 
 from quorum.core.messages import Index, NodeId, Term
 from quorum.core.raft import Statistics
-from quorum.errors import CHOOSE_A_STATE, describe_loss
+from quorum.errors import CHOOSE_A_STATE, END_A_TIE, describe_loss
 
 __all__ = ["Readiness", "check"]
 
@@ -73,13 +73,15 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return "this server was removed from the cluster"
     if statistics.stalled:
         return "the disk has stalled: a write is under way for longer than disk_grace"
+    if statistics.difference is not None and not statistics.difference.outvoted:
+        return f"{statistics.difference}. {END_A_TIE}"
     if statistics.difference is not None:
         return (
             f"{statistics.difference}. It repairs itself once it runs the leader's code, so undo "
             f"or complete a rollout. {CHOOSE_A_STATE}"
         )
     if statistics.needs_state:
-        return "its log gives another state with this code, so it waits for the leader's state"
+        return "this code cannot compute the state from the log, so it waits for the leader's state"
     if statistics.leader is None:
         return _why_no_leader(statistics)
     if not statistics.caught_up:

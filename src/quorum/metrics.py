@@ -129,8 +129,9 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     )
     text = "Voters that do not answer this server; 0 for a follower with a leader."
     yield _gauge("silent_voters", text, server, len(statistics.silent))
-    text = "0 normally; 2 while this server is outvoted."
-    yield _gauge("state_differs", text, server, 2 if statistics.difference else 0)
+    text = "0 normally; 1 in a tie; 2 while this server is outvoted."
+    difference = statistics.difference
+    yield _gauge("state_differs", text, server, 1 + difference.outvoted if difference else 0)
     text = "1 while the state cannot be saved, so that backups fail and the log grows; else 0."
     yield _gauge("state_not_saved", text, server, bool(statistics.why_not_saved))
     found = statistics.last_difference

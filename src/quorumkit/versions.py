@@ -42,7 +42,7 @@ def negotiate(
         older = we if ours.newest < theirs.newest else they
         raise error(
             f"{they} speaks {theirs} of the {protocol} protocol, {we} speaks {ours}: refused; "
-            f"upgrade {older}, one release of quorumkit at a time"
+            f"upgrade {older}, by the steps in the changelog of quorumkit"
         )
     return version
 

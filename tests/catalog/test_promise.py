@@ -29,8 +29,9 @@ from catalog import (
 )
 from catalog.extend import Write
 from catalog.store import replica
+from catalog.store.write import OPEN_SESSION
 from catalog.testing import open_cluster
-from quorum.machine.session_requests import SECRET_IDS, command_request, open_request
+from quorum.machine.session_requests import command_request, open_request
 
 SERVERS = ("s1", "s2", "s3")
 
@@ -185,7 +186,7 @@ async def test_a_session_that_has_expired_is_replaced(autojump_clock):
     async with open_cluster(FEATURE, servers=1) as cluster:
         node, raft = cluster.nodes["c1"], cluster.nodes["s1"].raft
         await node.do(Add())
-        await raft.propose_many([open_request()] * 10_000)
+        await raft.propose_many([*map(open_request, range(1, 10_001))])
 
         assert 2 == await node.do(Add())
 
@@ -193,9 +194,9 @@ async def test_a_session_that_has_expired_is_replaced(autojump_clock):
 async def test_nobody_guesses_a_session_or_hides_a_command_in_an_envelope(autojump_clock):
     """Either would let a sender write without the permission for it."""
     async with open_cluster(FEATURE, servers=1) as cluster:
-        opened = await cluster.nodes["c1"].ask(Write(Add(), envelope=open_request()))
+        opened = await cluster.nodes["c1"].ask(Write(Add(), envelope=OPEN_SESSION))
 
-        assert opened.session[0] in SECRET_IDS  # type: ignore[attr-defined]
+        assert opened.session[0] > 1 << 32  # type: ignore[attr-defined]
         assert 0 == await cluster.nodes["c1"].read(Count())
         with pytest.raises(ValueError, match="envelope"):
             Write(Add(), envelope=command_request(1, 1, 1, b"more"))

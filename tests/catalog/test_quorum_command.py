@@ -251,8 +251,6 @@ async def test_a_registry_is_restored_and_recovered_in_its_data_dir(tmp_path, ev
                 await second.put("key", b"later")
 
     assert await succeeds("inspect", directory)
-    assert not await succeeds("replace", directory)
-    assert "nothing is wrong" in capsys.readouterr().err
     assert await succeeds("recover", directory, "--members", "s1", "--yes")
     async with catalog.open_catalog(config) as server:
         assert b"later" == await value_at(server)

@@ -59,11 +59,13 @@ RAFT = [
     raft.ConfirmLeader(8, 21),
     raft.ConfirmReply(8, 21),
     raft.Digests(8, (raft.ServerDigests("a", "Python", (raft.Digest(22, bytes(16), 3, 4),)),)),
+    raft.Digests(8, (raft.ServerDigests("a", "", (), 5, 23, True),), True, 5, (("a", b"schemas"),)),
 ]
 
 CLIENT = [
     [0, "hello", *protocol.VERSIONS],
     [0, None, [*protocol.VERSIONS, MEMBERS.to_bytes()]],
+    [1, "open_session"],
     [1, "propose", b"envelope"],
     [1, "propose", b"header", [b"call", b""]],
     [2, "read", bytes(protocol.READ_ID_BYTES), [b"query", b""]],

@@ -126,6 +126,7 @@ EDITS = {
         row(tags=(frozenset[str], frozenset())),
         {"tags": ("x", "x")},
         "would lose the repeated items",
+        from_log="run the release that has it once",
     ),
     "narrow str to a literal": Edit(
         row(kind=(str, "a")), row(kind=(Literal["a"], "a")), {"kind": "b"}, "kind` = 'b'"
@@ -205,6 +206,8 @@ async def test_after_a_kill(nursery, autojump_clock, kind, name):
     """The new release reads the log of the old one."""
     servers, edit = Servers(nursery, kind, "a"), EDITS[name]
     refusal = "old code must run once" if name in DROPS[kind] else edit.from_log
+    if not refusal and isinstance(edit.then, str):  # the error quotes no argument of a call
+        refusal = re.sub(r"` = [^,]*", r"` = \\.\\.\\.", edit.then)
     await restart_with_edit(servers, edit, servers.kill, refusal or edit.then)
 
 
@@ -215,18 +218,20 @@ async def test_in_a_rollout_under_writes(nursery, autojump_clock, caplog, kind, 
     """While a server is down the others write, and then it writes itself."""
     servers, names = Servers(nursery, kind, "abc"), []
     await servers.start(edit.old, "abc")
+    is_renamed = edit.old.add != (edit.new.logged_as or edit.new.add)
     for name, writer in ("ac", "bc", "ca"):
         await servers.stop(name)
         await trio.sleep(3)
         release, fields = (edit.new, edit.then) if writer == "a" else (edit.old, edit.stored)
-        if writer == "a" and isinstance(edit.back, str):  # the old release could not read this row
+        is_unreadable = writer == "a" and isinstance(edit.back, str)
+        if is_unreadable or (is_renamed and name != "a"):  # the other release cannot apply it
             with pytest.raises(ValueError, match="once all servers run this release"):
                 await write(servers, writer, release, name, fields)
         else:
             await write(servers, writer, release, name, fields)
             names.append(name)
         await servers.start(edit.new, name)
-        await check(servers, name, names, edit.from_log or edit.then)
+        await check(servers, name, names, edit.then)
         if servers.refusal:  # the rollout ends at its first server, and the others go on
             await servers.start(edit.old, name)
             await check(servers, name, names, edit.stored)
@@ -410,7 +415,9 @@ def test_a_renamed_argument_in_the_log_needs_the_former_release():
         def add(self, amount: int = 1) -> None: ...
 
     old = Replicated(counter(total=0)())
-    with pytest.raises(MachineTooOld, match=r"argument `number` = 5.*run the release that has it"):
+    with pytest.raises(
+        MachineTooOld, match=r"argument `number`, which.*run the release that has it"
+    ):
         Replicated(Renamed()).apply(
             log(old.encode_call((), command_of(type(old.state).add), [5], {}))
         )

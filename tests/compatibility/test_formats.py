@@ -50,7 +50,7 @@ def set_snapshot_format(directory: Path, version: int, *, checksum: bool = True)
 async def test_a_server_and_its_tools_refuse_the_directory(
     release, capsys, change, version, refusal
 ):
-    """In particular, `replace` does not set it aside as damaged."""
+    """None of them calls it damaged."""
     directory = release / "quorum"
     change(directory, version)
     (directory / "unfinished.new").touch()
@@ -61,7 +61,6 @@ async def test_a_server_and_its_tools_refuse_the_directory(
             pass
     for tool, options in (
         ("inspect", []),
-        ("replace", ["--yes"]),
         ("recover", ["--members", "a", "--yes"]),
     ):
         assert 1 == main([tool, str(directory), *options])
@@ -69,11 +68,12 @@ async def test_a_server_and_its_tools_refuse_the_directory(
     assert before == files_in(directory)
 
 
-async def test_a_damaged_version_is_not_taken_for_a_later_one(release):
+async def test_a_damaged_version_is_not_taken_for_a_later_one(release, capsys):
     """The checksum tells them apart, so that the server can be replaced."""
     set_snapshot_format(release / "quorum", 99, checksum=False)
 
-    assert 0 == main(["replace", str(release / "quorum")])
+    assert 1 == main(["inspect", str(release / "quorum")])
+    assert capsys.readouterr().out.splitlines()[-1].startswith("damaged")
 
 
 async def test_a_later_backup_is_refused(release):

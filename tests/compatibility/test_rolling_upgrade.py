@@ -1,6 +1,6 @@
-"""A cluster of the real quorumkit 0.4.0 is upgraded server by server, under writes.
+"""A cluster of the real quorumkit 0.5.0 is upgraded, with one clean stop of all servers.
 
-A registry then goes back. A class cannot, because its calls are numbered by then.
+It is then restarted server by server under writes, which is how later releases will be upgraded.
 
 Each server and client is a process of `application.py`. The old ones import the library as it was
 released, which is taken from the history of this repository.
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 import time
@@ -33,10 +32,10 @@ pytestmark = [
 ]
 
 ROOT = Path(__file__).parents[2]
-OLD_VERSION, OLD_COMMIT = "0.4.0", "f0d54602"
+OLD_VERSION, OLD_COMMIT = "0.5.0", "05dc7b54"
 NEW = Path(quorum.__file__).parents[1]
 SERVERS = ("ann", "bob", "cem")
-CLIENTS = ("old-client", "new-client")
+CLIENTS = ("first-client", "second-client")
 PATIENCE_SECONDS = 180
 """A wait that takes longer has failed, however busy the machine is."""
 
@@ -121,6 +120,12 @@ class Cluster:
                 assert time.monotonic() < deadline, f"{name} has not reported {kind!r}"
                 time.sleep(0.1)
 
+    def wait_for_log(self, name: str, text: str) -> None:
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while text not in self.running[name].log.read_text():
+            assert time.monotonic() < deadline, f"{name} has not logged {text!r}"
+            time.sleep(0.1)
+
     def order(self, names: Sequence[str], *order: object) -> list[Any]:
         """Let these processes carry out an order of `application.ORDERS`; return their results."""
         before = self.counts(names, "done")
@@ -133,7 +138,7 @@ class Cluster:
     def wait_for_writes(self) -> None:
         """Wait until each process has written and seen writes, and each client has had the lock.
 
-        The lock of a registry's old client may wait for as long as that client's agent is down.
+        The lock of a registry's first client may wait for as long as that client's agent is down.
         """
         counts = self.counts(self.running, "priced", "watched")
         if all(name in self.running for name in SERVERS):
@@ -191,15 +196,22 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 
 def test_a_cluster_of_the_previous_release_is_upgraded(cluster, old):
-    """No acknowledged write is lost or doubled, and old and new clients work all the time."""
-    for name in [*SERVERS, "old-client", *(["agent"] if cluster.kind == "registry" else [])]:
+    """No acknowledged write is lost or doubled. A server that is upgraded alone is refused."""
+    everybody = [*SERVERS, *(["agent"] if cluster.kind == "registry" else []), *CLIENTS]
+    for name in everybody:
         cluster.start(name, old)
-    cluster.start("new-client", NEW)
     cluster.order(SERVERS, "become_ready")
+    cluster.wait_for_writes()
 
+    cluster.stop("ann")
+    cluster.start("ann", NEW)
+    cluster.wait_for_log("ann", "speaks version 7 of the Raft protocol")
+    for name in reversed(everybody):
+        cluster.stop(name)
+    for name in everybody:
+        cluster.start(name, NEW)
+    cluster.order(SERVERS, "become_ready")
     cluster.roll_out(NEW)
-    if cluster.kind == "registry":
-        cluster.roll_out(old)
 
     turns = sorted(cluster.events("held"), key=lambda turn: turn[1])
     for (token, _, last), (next_token, next_first, _) in pairwise(turns):
@@ -209,11 +221,3 @@ def test_a_cluster_of_the_previous_release_is_upgraded(cluster, old):
         assert [[str(process.library / "quorum" / "__init__.py")]] == process.events("imported")
         lines = process.log.read_text().splitlines()
         assert [] == [line for line in lines if " ERROR " in line or " differs" in line]
-
-    if cluster.kind == "class":
-        for name, kill in zip(SERVERS, (False, True), strict=False):
-            cluster.stop(name, kill=kill)
-            cluster.start(name, old)
-            assert 0 != cluster.running[name].child.wait(PATIENCE_SECONDS)
-            advice = "install the newer release|quorumkit 0.5 or later"
-            assert re.search(advice, cluster.running[name].log.read_text())

@@ -14,14 +14,20 @@ from catalog.rpc.frames import Frame
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
-from tests.compatibility.write_samples import SECOND_KEY, SHOPS, open_shop, settings_of
+from tests.compatibility.write_samples import (
+    SECOND_KEY,
+    SHOPS,
+    WIRE_SAMPLES,
+    open_shop,
+    settings_of,
+)
 
 
 @pytest.mark.parametrize("name", messages.WIRE)
-def test_messages_are_read_and_written_as_that_release_did(release, name):
-    """So each of the two releases understands the other."""
+def test_messages_are_read_and_written_as_they_were_recorded(name):
+    """So no protocol changes by accident."""
     samples = messages.WIRE[name]
-    recorded = [bytes.fromhex(line) for line in (release / "wire" / name).read_text().split()]
+    recorded = [bytes.fromhex(line) for line in (WIRE_SAMPLES / name).read_text().split()]
 
     assert samples.values == [*map(samples.decode, recorded)]
     assert recorded == [*map(samples.encode, samples.values)]

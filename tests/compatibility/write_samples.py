@@ -24,6 +24,7 @@ from quorum.batteries import Dict
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.messages import WIRE
 
+WIRE_SAMPLES = Path(__file__).with_name("wire")
 SAMPLES = Path(__file__).parent / "samples"
 FIRST_KEY, SECOND_KEY = b"1" * 32, b"2" * 32
 """Gossip keys: the one in the settings, and one that is only on the disk."""
@@ -111,12 +112,11 @@ async def write_gossip(folder: Path) -> None:
             pass
 
 
-def write_wire(folder: Path) -> None:
+def write_wire() -> None:
     """Write the messages of all protocols."""
-    (folder / "wire").mkdir()
     for name, samples in WIRE.items():
         lines = [samples.encode(value).hex() + "\n" for value in samples.values]
-        (folder / "wire" / name).write_text("".join(lines))
+        (WIRE_SAMPLES / name).write_text("".join(lines))
 
 
 def shrink(folder: Path) -> None:
@@ -138,7 +138,7 @@ def main() -> None:
     folder = SAMPLES / release
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
-    write_wire(folder)
+    write_wire()
     for write in (write_quorum, write_catalog, write_gossip):
         trio.run(write, folder)
     shrink(folder)

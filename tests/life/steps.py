@@ -13,6 +13,7 @@ import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -143,15 +144,41 @@ def roll_out(site: Site, random: Random) -> None:
     use_release = site.kind.edit(site.code, site.release)
     machines = random.sample(site.machines, len(site.machines))
     for machine in machines:
-        site.say(f"{machine} gets release {site.release}.")
-        machine.server.stop()
-        machine.code = site.code
-        site.start(machine)
-        site.wait_ready()
+        _deploy(site, machine)
     site.wait_until("the new release can be used", partial(site.run, machines[0], use_release))
     for machine in machines:
         machine.web.stop()
         site.start(machine)
+
+
+def roll_back(site: Site, random: Random) -> None:
+    """A new command is rolled out, and back while it is being called. One server is killed."""
+    former_code = site.code
+    _begin_release(site)
+    use_release = site.kind.add_command(site.code, site.release)
+    first, second, last = machines = random.sample(site.machines, len(site.machines))
+    for machine in machines:
+        _deploy(site, machine)
+    site.wait_until("the new release can be used", partial(site.run, last, use_release))
+
+    site.release += 1
+    shutil.copytree(former_code, site.code)
+    for machine in (first, second):
+        _deploy(site, machine, kill=machine is first)
+        with suppress(NotYet):  # It is refused, except by SQLite, whose servers run no such code.
+            site.run(last, use_release)
+    _deploy(site, last)
+
+
+def _deploy(site: Site, machine: Machine, *, kill: bool = False) -> None:
+    site.say(f"{machine} gets release {site.release}.")
+    if kill:
+        machine.server.kill()
+    else:
+        machine.server.stop()
+    machine.code = site.code
+    site.start(machine)
+    site.wait_ready()
 
 
 def fix_bug(site: Site, random: Random) -> None:
@@ -301,6 +328,7 @@ LATER_STEPS = _by_name(
     move_site,
     kill_everything,
     roll_out,
+    roll_back,
     fix_bug,
     restore,
     recover,

@@ -138,3 +138,12 @@ def renumbered_enum_overlooked(patch):
 def inner_commands_share_an_index(patch):
     """Gives the calls of an entry one number, although each takes a lock, whose token it is."""
     patch.setattr(Replicated, "_next_moment", lambda _, index, stamp: Moment(index, stamp / 1000))
+
+
+ROLLBACKS = "tests/compatibility/test_rollbacks.py::"
+
+
+@broken(Named(ROLLBACKS + "test_a_call_that_a_member_lacks_is_refused"))
+def rollback_refuses_nothing(patch):
+    """The servers ignore that a member has gone back to an earlier release."""
+    patch.setattr("quorum.objects.other_releases.OtherReleases.refusal", lambda *_: "")

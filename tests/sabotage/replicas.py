@@ -102,7 +102,29 @@ def outvoted_leader_sends_its_state(patch):
 @broken(Named(COMPARISON + "test_an_outvoted_leader_hands_over"))
 def leader_always_right(patch):
     """One damaged leader overwrites two good copies."""
-    patch.setattr(comparison, "_right_state", lambda state, states, _: states.get(state.leader))
+    patch.setattr(comparison, "_right_states", _leaders_state)
+
+
+def _leaders_state(state, states, _encoding):
+    return {states[state.leader]} if state.leader in states else set()
+
+
+@broken(Named(COMPARISON + "test_two_of_three_that_differ_report_it_and_the_third_decides"))
+def leader_wins_a_tie(patch):
+    """While one server is down, a damaged leader overwrites the only good copy that runs."""
+    right_states = comparison._right_states
+
+    def sabotaged(*arguments):
+        found = right_states(*arguments)
+        return _leaders_state(*arguments) if len(found) > 1 else found
+
+    patch.setattr(comparison, "_right_states", sabotaged)
+
+
+@broken(Named(COMPARISON + "test_a_copy_of_the_leaders_state_does_not_decide_a_tie"))
+def tied_leader_sends_its_state(patch):
+    """A damaged leader gets a majority by copying its state to the server that returns."""
+    patch.setattr(outvoted, "withhold_snapshots", lambda _: None)
 
 
 @broken(Named(COMPARISON + "test_restarts_and_snapshots_raise_no_alarm"))

@@ -43,3 +43,23 @@ def removed_server_joins_again(patch):
         await ask(joiner, seed)
 
     patch.setattr(Joiner, "_ask", sabotaged)
+
+
+CREDENTIALS = "tests/project/test_credentials.py::"
+
+
+@broken(Named(CREDENTIALS + "test_only_our_own_authority_counts[standard-files-class]"))
+def client_calls_as_a_server(patch):
+    """A client's certificate opens a connection of Raft."""
+    patch.setattr("quorum.net.tls.Tls._is_client", lambda *_: False)
+
+
+@broken(Named(CREDENTIALS + "test_only_our_own_authority_counts[standard-secret-class]"))
+def authorities_of_the_system_count(patch):
+    """A server also trusts what the operating system trusts."""
+
+    def sabotaged(certificates):
+        certificates._server.set_default_verify_paths()
+        return certificates._server
+
+    patch.setattr(SecretCertificates, "server_context", sabotaged)

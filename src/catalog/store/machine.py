@@ -76,7 +76,13 @@ class StoreMachine(StateMachine):
         triggers = [one for it in tables for _, one in (*it.change_triggers, *it.commit_triggers)]
         rows = [table.row for table in tables if isinstance(table, Table)]
         identity = identity_of([*schema.commands.values(), *triggers, *rows])
-        return CommandCode(identity, self._calls_own_code, any(map(is_own, triggers)))
+        return CommandCode(
+            identity,
+            self._calls_own_code,
+            has_triggers=any(map(is_own, triggers)),
+            schemas=self._db.other_releases.pack_own(),
+            on_member_schemas=self._db.other_releases.update,
+        )
 
     def _calls_own_code(self, payload: bytes) -> bool:
         schema = self._db.schema

@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.errors import ProtocolError
 from catalog.log import log_event
-from catalog.rpc.codec import COMMAND_BYTES_MAX, Encoded, dumps, schema_of
+from catalog.rpc.codec import COMMAND_BYTES_MAX, Encoded, dumps, schema_of, unstructure
 from catalog.rpc.converters import is_ours
 from catalog.rpc.needs import UNRESTRICTED
-from catalog.store.command import Applied, Command, Refusal, Refuse, Refused
+from catalog.store.command import Applied, Command, Refusal, Refuse, Refused, tag_of
 from catalog.store.content import BaseTable, Content, Contents, Edit, Store, net_changes
 from catalog.store.leases import require_holder
 from catalog.store.query import Query, request_for
@@ -44,6 +44,7 @@ from catalog.store.transactions import Compound, parts_of
 from catalog.store.versions import active_of, describe, higher, unsupported
 from catalog.store.write import CommandFormat, TooNew
 from quorum import MachineTooOld
+from quorum.machine.command_code import UnreadableCall
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.active_schema import (
     UNTIL_ALL,
@@ -53,6 +54,7 @@ from quorum.objects.active_schema import (
     stopped_by_data,
     stored_key,
 )
+from quorum.objects.other_releases import OtherReleases
 from quorum.objects.translation import Untranslatable
 
 if TYPE_CHECKING:
@@ -98,6 +100,9 @@ class ReplicatedStore(Store):
         results = {result_key(tag): kind.RESULT for tag, kind in schema.commands.items()}
         kinds = {**schema.commands, **results, **types_of(self._contents.values())}
         self.schemas = {key: schema_of(kinds[key]) for key in sorted(kinds)}
+        self.other_releases = OtherReleases(
+            {tag: self.schemas[tag] for tag in sorted(schema.commands)}
+        )
         self._set_schemas(b"")
         self._set_versions({})
 
@@ -201,10 +206,12 @@ class ReplicatedStore(Store):
             return self.schema.decode(payload, active=self.active)
         except ProtocolError as error:
             raise_if_local(error)
+            why = f"this release cannot read log entry {index}"
             if isinstance(error.__cause__, Untranslatable):
-                why = needed_by_data(error.__cause__, f"log entry {index}")
-                raise stopped_by_data(why) from None
-            raise MachineTooOld(_stopped(f"it cannot read log entry {index} ({error})")) from error
+                why = needed_by_data(error.__cause__.without_values(), f"log entry {index}")
+            elif isinstance(error, TooNew):  # the text of other errors may quote the command
+                why += f", because {error}"
+            raise UnreadableCall.because(why) from None
 
     def _apply(self, command: Command[Any]) -> Applied:
         try:
@@ -295,14 +302,17 @@ class ReplicatedStore(Store):
         """Return a decoded request as a log entry that all servers can apply.
 
         Raises:
-            TooNew: it uses something that the recorded schemas lack.
+            TooNew: it uses something that the recorded schemas lack, or those of a member.
 
         """
         if self.active is None:
             raise TooNew("the cluster has not recorded its release yet")
-        if self.active.is_own and all(map(is_ours, map(type, parts_of(command)))):
-            return payload
-        return dumps(command, CommandFormat({}, self.active), bytes_max=COMMAND_BYTES_MAX)
+        if not (self.active.is_own and all(map(is_ours, map(type, parts_of(command))))):
+            payload = dumps(command, CommandFormat({}, self.active), bytes_max=COMMAND_BYTES_MAX)
+        for part in parts_of(command) if self.other_releases else ():
+            if refusal := self.other_releases.refusal(tag_of(type(part)), unstructure(part)):
+                raise TooNew(refusal)
+        return payload
 
     def raise_versions(self, versions: Mapping[str, int], schemas: bytes) -> None:
         """See `Store.raise_versions`."""

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable, iscoroutine
 from math import inf
-from threading import get_ident
+from threading import Thread, get_ident
 from typing import Any, TypeAlias
 
 import trio
+from outcome import Maybe, capture
 
 from quorum.batteries.job_records import Run
 from quorum.batteries.lock import LeaseLost
@@ -94,9 +96,6 @@ def _in_thread(job: Callable[[Any], object], awaited_by: Sequence[Opening[Any]])
             opening.awaited_threads.add(get_ident())
         try:
             return job(argument)
-        except LeaseLost:
-            trio.from_thread.check_cancelled()  # the end of the block is no loss
-            raise
         except Exception:
             raise
         except BaseException as error:  # `sys.exit` would end all servers of the process
@@ -105,4 +104,20 @@ def _in_thread(job: Callable[[Any], object], awaited_by: Sequence[Opening[Any]])
             for opening in awaited_by:
                 opening.awaited_threads.remove(get_ident())
 
-    return lambda argument: trio.to_thread.run_sync(run, argument, limiter=trio.CapacityLimiter(1))
+    def run_in_new_thread(argument: object) -> object:
+        # Trio reuses its threads. A run would inherit what libraries keep for each thread, such as
+        # the broken connection of Django that has made the previous run fail.
+        results: list[Maybe[object]] = []
+        in_context = partial(copy_context().run, run, argument)
+        thread = Thread(target=lambda: results.append(capture(in_context)), name="quorum job")
+        thread.start()
+        thread.join()
+        try:
+            return results[0].unwrap()
+        except LeaseLost:
+            trio.from_thread.check_cancelled()  # the end of the block is no loss
+            raise
+
+    return lambda argument: trio.to_thread.run_sync(
+        run_in_new_thread, argument, limiter=trio.CapacityLimiter(1)
+    )

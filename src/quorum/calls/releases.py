@@ -116,8 +116,8 @@ async def encode_call(
     deadline = trio.current_time() + WAIT_SECONDS
     while trio.current_time() < deadline:
         if not _awaits_founding(machine):
-            if machine.is_active:
-                break  # there is no newer release to wait for
+            if machine.is_active and not machine.other_releases:
+                break  # there is no other release to wait for
             with suppress(NotUpgraded):
                 return machine.encode_call(*call)
         await trio.sleep(POLL_SECONDS)

@@ -6,8 +6,8 @@ Use it only when an error names it. Answers that callers got may be contradicted
 
 - A server refuses to start, because edited code would replay its log. Run this for each server that
   refuses, and start them. It is safer to run the old code once, if you can.
-- The states differ, and no server with the right one is left. Run this for ONE server, which may be
-  running. The others take its state, once they run the same code.
+- The states differ, and none has a majority, or no server with the right one is left. Run this for
+  ONE server, which may be running. The others take its state, once they run the same code.
 
 It concerns only the present case, and no later one.
 

@@ -1,9 +1,9 @@
 """Describe a server's data directory: `quorum inspect DIRECTORY`. Changes nothing.
 
 Prints the segments of the journal, the snapshots, the state that a restart would find, and all
-damage; with `--records` also each record. The exit status is 0 if a server could start from the
-directory, 1 if it could not, and 2 if the directory cannot be read. If the server is running, its
-last record may look torn, because it is being written.
+damage; with `--records` also each record. The exit status is 0 if these files are intact, 1 if they
+are not, and 2 if the directory cannot be read. If the server is running, its last record may look
+torn, because it is being written. Only a server can check the files of SQLite, in `state/`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from quorum.cli.options import journal_directory
 from quorum.core.effects import Persist, Trim
 from quorum.errors import CorruptJournal, UnsupportedFormat
 from quorum.storage.disk import Disk, RealDisk, Source
-from quorum.storage.journal_files import read_segments
+from quorum.storage.journal_files import STATE_FOLDER, read_segments
 from quorum.storage.record_bodies import Opening, unpack_body
 from quorum.storage.record_format import ChainEnd, Record, judge_tail, read_record
 from quorum.storage.recovery import Segment, chained_records, check_journal_format, recover
@@ -67,8 +67,11 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
         return
     yield f"server {owner.node!r} of cluster {owner.cluster!r}: {_outline(outline)}"
     if recovery.dropped:
-        yield f"a torn write of {recovery.dropped} bytes at the end, never acknowledged, is ignored"
-    yield f"ok: {recovery.records} records, {len(recovered.entries)} entries"
+        yield f"a torn write of {recovery.dropped} bytes at the end is ignored"
+    verdict = f"ok: {recovery.records} records, {len(recovered.entries)} entries"
+    if STATE_FOLDER in disk.names(directory):
+        verdict += f" in the journal; {STATE_FOLDER}/ is not checked, which only its server can do"
+    yield verdict
 
 
 def _describe_segment(

@@ -505,6 +505,12 @@ class ServerDigests:
     """The identity of its code (see `quorum.machine.code_identity`)."""
     wanted: Index = 0
     """If not 0, the server asks for a comparison at this entry or a later one."""
+    is_chosen: bool = False
+    """An operator has chosen its state, which so wins a tie."""
+
+
+MemberSchemas: TypeAlias = tuple[tuple[NodeId, bytes], ...]
+"""Members with the encoded schemas of their commands (see `extensions.schemas`)."""
 
 
 @frozen
@@ -515,6 +521,9 @@ class Digests:
     rows: tuple[ServerDigests, ...]
     outvoted: bool = False
     """The follower that sends this has a wrong state, or none."""
+    outvoted_code: int = 0
+    """The code of an outvoted server: the follower's own, or any that the leader knows."""
+    schemas: MemberSchemas = ()
 
 
 Message: TypeAlias = (

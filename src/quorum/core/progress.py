@@ -76,6 +76,8 @@ class Progress:
     """The index of the last snapshot that was sent to the peer; 0 once the peer has caught up."""
     snapshot_round: int = -1
     """The round in which that snapshot arrived. Rejections up to this round are out of date."""
+    outvoted_code: int = 0
+    """See `Digests.outvoted_code`."""
     is_outvoted: bool | None = None
     """True if the follower says that its state is wrong or missing; None until it has said."""
     state_needed_at: Index = 0

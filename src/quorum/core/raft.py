@@ -21,7 +21,7 @@ Reading order:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from math import inf
 from typing import TYPE_CHECKING, assert_never, get_args
 
@@ -130,6 +130,7 @@ class Raft:
         random: Random,
         machine_version: int = 1,
         machine_release: int = 0,
+        machine_schemas: bytes = b"",
         searching: bool = False,
         applied: Index = 0,
         code: int = 0,
@@ -145,7 +146,7 @@ class Raft:
         `applied` is the last entry of a machine that has its state already. It is 0, or an entry
         from the snapshot's mark on; `Restore` and `Apply` are then left out up to there. With
         the identity of an application's `code`, the server is not ready before a comparison. With
-        a `difference` from before the restart, it begins as outvoted.
+        a `difference` from before the restart, it begins as outvoted or tied.
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -159,6 +160,7 @@ class Raft:
             gate=DurabilityGate(durable=log.last_index),
             machine_version=machine_version,
             machine_release=machine_release,
+            machine_schemas=machine_schemas,
             identity=Identity(recovered.server_id),
             searching=searching,
             commit=applied or log.mark.index,
@@ -201,6 +203,8 @@ class Raft:
                 self._act()
         if state.outvoted:
             outvoted.withhold(state)
+        elif state.comparison.is_tied:
+            outvoted.withhold_snapshots(state)
         effects, state.out = state.out, []
         return effects
 
@@ -229,6 +233,11 @@ class Raft:
     def is_outvoted(self) -> bool:
         """True while this server's state is known to be wrong."""
         return self._state.outvoted
+
+    @property
+    def member_schemas(self) -> Mapping[NodeId, bytes]:
+        """The `machine_schemas` of the members that are known to have others than this server."""
+        return self._state.member_schemas
 
     def last_agreed(self) -> Index:
         """Return the last entry at which the state was right, which is `agreed` after a restart."""

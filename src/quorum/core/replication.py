@@ -16,7 +16,7 @@ from math import inf
 from quorum.core import forwarding, lease, membership
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
-from quorum.core.extensions import clock, identity, repair
+from quorum.core.extensions import clock, identity, repair, schemas
 from quorum.core.messages import (
     NO_VERSION,
     AppendEntries,
@@ -145,6 +145,8 @@ def on_append_reply(
     if reply.match is None and reply.hint_index < peer.match and reply.round > peer.match_round:
         identity.on_entries_lost(state, sender, peer)
         return
+    if reply.release != peer.release:
+        schemas.on_release_changed(state, sender, reply.release)
     peer.contact, peer.version, peer.release = state.now, reply.version, reply.release
     if reply.version == NO_VERSION:
         repair.on_state_needed(state, sender, peer)

@@ -106,16 +106,15 @@ class Difference:
     """The difference arose at one of the entries `first` to `last`, or outside any command. The
     server's answers for these entries may have been wrong."""
     others: tuple[NodeId, ...]
-    """The servers that have the right state."""
+    """The servers that have the right state or, in a tie, another one."""
     outvoted: bool = True
-    """Always True, because the leader decides if no state has a majority."""
+    """False for a tie, in which it is unknown which state is right."""
 
     def __str__(self) -> str:
         names = ", ".join(self.others)
-        return (
-            f"its state differs from that of the majority or the leader ({names}), "
-            f"since one of the entries {self.first} to {self.last}"
-        )
+        others = f"the right one ({names})" if self.outvoted else f"that of {names}"
+        entries = f"one of the entries {self.first} to {self.last}"
+        return f"its state differs from {others}, since {entries}"
 
 
 @define
@@ -127,12 +126,18 @@ class Comparison:
     environment: str = ""
     others: dict[NodeId, ServerDigests] = field(factory=dict)
     decided: Index = 0
-    """The newest index at which the right state is known."""
+    """The newest index at which the right state, or a tie, is known."""
     agreed: Index = 0
     """The newest index at which our state was right."""
     agreed_before_start: Index = 0
     difference: Difference | None = None
-    """The last finding. It stays after a repair; `State.outvoted` says whether it still holds."""
+    """The last finding. It stays after a repair; it holds while `State.outvoted` or `is_tied`."""
+    is_tied: bool = False
+    """True while our state differs from another one, and neither has a majority."""
+    is_chosen: bool = False
+    """True from an operator's choice of our state until a majority has that state."""
+    outvoted_code: int = 0
+    """The code of a server that is outvoted now; 0 if there is none."""
     code: int = 0
     """The identity of our code; see `quorum.machine.code_identity`."""
     is_required: bool = False
@@ -304,6 +309,9 @@ class State:
     sending: dict[NodeId, None] = field(factory=dict)
     """Peers to which a snapshot is being sent. A transfer can outlast the term that began it."""
     snapshot_requested: bool = False
+    machine_schemas: bytes = b""
+    member_schemas: dict[NodeId, bytes] = field(factory=dict)
+    """The schemas of our commands, and those of the members that have others (see `schemas`)."""
     needs_state: bool = False
     """True while this server waits for the leader's snapshot (see `extensions.repair`)."""
     unsnapshotted_bytes: int = 0

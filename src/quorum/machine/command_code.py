@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from attrs import frozen
 
-from quorum.core.messages import Entry, Kind
+from quorum.core.messages import Entry, Kind, NodeId
+from quorum.errors import MachineTooOld
 from quorum.machine.session_requests import MAGIC, Request, without_envelope
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import OnDisk, StateMachine
+
+
+class UnreadableCall(MachineTooOld):
+    """The log has a call that this release cannot apply. The leader's state can replace it."""
+
+    @classmethod
+    def because(cls, why: str) -> UnreadableCall:
+        """Return the error. `why` goes to the log, so it must quote no argument."""
+        return cls(
+            f"{why}. This server keeps its data, and needs the state of a leader that has applied "
+            f"the call. If there is none, run the release that has it once, and stop that cleanly, "
+            f"so that the server saves its state and needs the call no more"
+        )
 
 
 @frozen
@@ -22,6 +36,10 @@ class CommandCode:
     """Returns False for an encoded command that calls only the library, such as a `Lock`."""
     has_triggers: bool = False
     """True if the library's commands can run the application's code, too."""
+    schemas: bytes = b""
+    """Describes the commands for the other members; see `quorum.core.extensions.schemas`."""
+    on_member_schemas: Callable[[Mapping[NodeId, bytes]], None] = lambda _: None
+    """Gets the `schemas` of the members that have others, whenever they change."""
 
     def runs_in(self, entry: Entry) -> bool:
         """Return whether this entry may run the application's code."""

@@ -22,9 +22,10 @@ import re
 import struct
 from collections.abc import Callable
 from enum import IntEnum
-from itertools import accumulate, pairwise, starmap
+from io import BytesIO
+from itertools import accumulate, pairwise
 from math import inf
-from typing import assert_never
+from typing import Any, assert_never
 
 from attrs import astuple, frozen
 
@@ -80,7 +81,7 @@ __all__ = [
     "is_hello",
 ]
 
-VERSION = 7
+VERSION = 8
 """The only version of the protocol that this release speaks."""
 
 CHUNK_BYTES_MAX = 1 << 20
@@ -154,11 +155,10 @@ _READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQ")
 _LEASE_GRANT_BODY = struct.Struct("<BBQQQd")
 _FORWARD_BODY = struct.Struct("<BBQQBBQ")
 _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
-_DIGESTS_BODY = struct.Struct("<BBQHB")
-_DIGESTS_ROW = struct.Struct("<BHB")  # the lengths of name and environment, and the digests' count
+_DIGESTS_BODY = struct.Struct("<BBQHHBQ")
+_DIGESTS_ROW = struct.Struct("<BHBQQB")  # it begins with the sizes of name, environment and digests
+_SCHEMAS_ROW = struct.Struct("<BI")  # the lengths of name and schemas
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
-_ROW_FIELDS = b"fields".ljust(DIGEST_BYTES)
-"""Marks a digest of the entry 0 that carries a row's newer fields, because 0.4 ignores it."""
 _HELLO_BODY = struct.Struct("<BBBBBBBBB")
 _ANNOUNCEMENT = struct.Struct("<QHH")
 _CHUNK_BODY = struct.Struct("<BBQQ")
@@ -233,19 +233,26 @@ def _encode(message: Message) -> bytes:
             optional = (first is not None, first or 0)
             head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
             return head + (f"{detail}\n{refusal}" if detail else refusal).encode()
-        case Digests(term, rows, outvoted):
-            head = _DIGESTS_BODY.pack(VERSION, _DIGESTS, term, len(rows), outvoted)
-            return head + b"".join(map(_pack_row, rows))
+        case Digests():
+            return _pack_digests(message)
         case _:
             assert_never(message)
+
+
+def _pack_digests(message: Digests) -> bytes:
+    counts = len(message.rows), len(message.schemas)
+    fields = message.term, *counts, message.outvoted, message.outvoted_code
+    parts = [_DIGESTS_BODY.pack(VERSION, _DIGESTS, *fields), *map(_pack_row, message.rows)]
+    for name, schemas in message.schemas:
+        parts += _SCHEMAS_ROW.pack(len(name.encode()), len(schemas)), name.encode(), schemas
+    return b"".join(parts)
 
 
 def _pack_row(row: ServerDigests) -> bytes:
     name, environment = row.server.encode(), row.environment.encode("ascii")
     digests = [_DIGEST.pack(*astuple(digest)) for digest in row.digests]
-    if row.code or row.wanted:
-        digests.insert(0, _DIGEST.pack(0, _ROW_FIELDS, row.wanted, row.code, 0))
-    head = _DIGESTS_ROW.pack(len(name), len(environment), len(digests))
+    sizes = len(name), len(environment), len(digests)
+    head = _DIGESTS_ROW.pack(*sizes, row.code, row.wanted, row.is_chosen)
     return b"".join((head, name, environment, *digests))
 
 
@@ -350,25 +357,39 @@ def _read_forward_reply(data: bytes) -> ForwardReply:
 
 
 def _read_digests(data: bytes) -> Digests:
-    _, _, term, row_count, outvoted = _DIGESTS_BODY.unpack_from(data)
-    rows, offset = [], _DIGESTS_BODY.size
-    while offset < len(data):
-        name_length, text_length, count = _DIGESTS_ROW.unpack_from(data, offset)
-        lengths = (_DIGESTS_ROW.size, name_length, text_length, count * _DIGEST.size)
-        _, *edges = accumulate(lengths, initial=offset)
-        offset = edges[-1]
-        if offset > len(data) or text_length > ENVIRONMENT_LENGTH_MAX or count > DIGESTS_MAX:
-            raise ValueError("the digests of a server are cut short, or too long")
-        name, text, packed = (data[start:stop] for start, stop in pairwise(edges))
-        check_name(name.decode())
-        digests = tuple(starmap(Digest, _DIGEST.iter_unpack(packed)))
-        code = wanted = 0
-        if digests and digests[0].state == _ROW_FIELDS:
-            code, wanted, digests = digests[0].results, digests[0].start, digests[1:]
-        rows.append(ServerDigests(name.decode(), text.decode("ascii"), digests, code, wanted))
-    if len(rows) != row_count:
-        raise ValueError(f"it has the digests of {len(rows)} servers, not of {row_count}")
-    return Digests(term, tuple(rows), _boolean(outvoted))
+    source = BytesIO(data)
+    _, _, term, row_count, schemas_count, outvoted, code = _take_fields(source, _DIGESTS_BODY)
+    rows = tuple(_take_row(source) for _ in range(row_count))
+    schemas = tuple(_take_schemas(source) for _ in range(schemas_count))
+    if source.read(1):
+        raise ValueError(f"it has more than the digests of {row_count} servers")
+    return Digests(term, rows, _boolean(outvoted), code, schemas)
+
+
+def _take_row(source: BytesIO) -> ServerDigests:
+    name_length, text_length, count, code, wanted, is_chosen = _take_fields(source, _DIGESTS_ROW)
+    if text_length > ENVIRONMENT_LENGTH_MAX or count > DIGESTS_MAX:
+        raise ValueError("the digests of a server are too long")
+    check_name(name := _take(source, name_length).decode())
+    environment = _take(source, text_length).decode("ascii")
+    digests = tuple(Digest(*_take_fields(source, _DIGEST)) for _ in range(count))
+    return ServerDigests(name, environment, digests, code, wanted, _boolean(is_chosen))
+
+
+def _take_schemas(source: BytesIO) -> tuple[NodeId, bytes]:
+    name_length, length = _take_fields(source, _SCHEMAS_ROW)
+    check_name(name := _take(source, name_length).decode())
+    return name, _take(source, length)
+
+
+def _take_fields(source: BytesIO, layout: struct.Struct) -> tuple[Any, ...]:
+    return layout.unpack(_take(source, layout.size))
+
+
+def _take(source: BytesIO, length: int) -> bytes:
+    if len(data := source.read(length)) < length:
+        raise ValueError("it is cut short")
+    return data
 
 
 _READERS: dict[int, Callable[[bytes], Message]] = {

@@ -9,8 +9,9 @@ snapshots in the recorded schemas. A newer release leaves out the fields that it
 refuses calls that the active release could not read.
 
 A release may also lack commands, fields or members that are recorded, because it has removed them
-or is an older one. That alone stops no server. A server stops only at a log entry or a snapshot
-with a value that it would lose (see `quorum.objects.translation`), and names that value.
+or is an older one. The other servers then refuse such calls (see `quorum.objects.other_releases`).
+A server stops only at a snapshot with a value that it would lose (see
+`quorum.objects.translation`), and names that value.
 """
 
 from __future__ import annotations
@@ -41,12 +42,6 @@ UNTIL_ALL: Final = (
     "leader's log says whether a migration has failed"
 )
 """The advice for a call that uses something new."""
-
-RUN_FORMER_RELEASE: Final = (
-    "run the release that has it once, and stop that cleanly, so that the server saves its state "
-    "and needs the call no more. If the call is still being made, stop making it first"
-)
-"""The advice for a call in the log that this release cannot apply."""
 
 
 def result_key(command: str) -> str:

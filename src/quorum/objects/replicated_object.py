@@ -24,8 +24,8 @@ commands of its own is a part of the machine: in the log they are called `field.
 else adding a `Moment` to one command would change the numbers of the others. quorumkit 0.4 uses the
 log index instead. So numbering begins with an entry, once no server runs 0.4.
 
-**A log entry with an unknown command or value** stops the server, because skipping it would make
-this replica diverge.
+**A log entry with an unknown command or value** is never skipped, because this replica would
+diverge. The server takes the leader's state instead.
 """
 
 from __future__ import annotations
@@ -43,13 +43,12 @@ import cbor2
 from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.code_identity import declared_release, identity_of, is_own
-from quorum.machine.command_code import CommandCode
+from quorum.machine.command_code import CommandCode, UnreadableCall
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import VERSION_ENTRY, Failed, Results, StateMachine, WithoutResult
 from quorum.objects.active_schema import (
     PARSED_MAX,
-    RUN_FORMER_RELEASE,
     STATE,
     UNTIL_ALL,
     ActiveSchema,
@@ -57,7 +56,6 @@ from quorum.objects.active_schema import (
     needed_by_data,
     release_of,
     result_key,
-    stopped_by_data,
 )
 from quorum.objects.batch_format import split_calls
 from quorum.objects.commands import (
@@ -74,6 +72,7 @@ from quorum.objects.key_lookups import is_battery
 from quorum.objects.migrations import migrations_of
 from quorum.objects.object_graph import field_names, has_more_values, records_in
 from quorum.objects.object_snapshot import ObjectSnapshots, field_types, with_number
+from quorum.objects.other_releases import OtherReleases
 from quorum.objects.records import field_hints
 from quorum.objects.running import IN_QUERY, Moment, Running, context_of
 from quorum.objects.translation import Untranslatable
@@ -151,7 +150,8 @@ class Replicated(StateMachine, Generic[S]):
         self._parse_schemas = lru_cache(PARSED_MAX)(partial(ActiveSchema, own=self.schemas))
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
-        self.command_code = CommandCode(identity_of_object(state), self._calls_own_code)
+        self.other_releases = OtherReleases({name: schemas[name] for name in self._commands})
+        self.command_code = self._describe_code()
         # A rehearsal proves something only about the migrations that ran in it.
         migrations = self.command_code.identity if self.migrations else None
         self.release = release_of(self.schemas, [NUMBERING, migrations])
@@ -180,6 +180,8 @@ class Replicated(StateMachine, Generic[S]):
             raise NotUpgraded(
                 f"{error} for {command} is new in this release; {UNTIL_ALL}"
             ) from None
+        if refusal := self.other_releases.refusal(name, plain):
+            raise NotUpgraded(refusal)
         if not schema.is_own and name in schema.self_described:
             return self._with_schemas(name, plain) or cbor2.dumps([name, translated])
         return cbor2.dumps([name, translated])
@@ -370,6 +372,14 @@ class Replicated(StateMachine, Generic[S]):
 
     # Helpers.
 
+    def _describe_code(self) -> CommandCode:
+        return CommandCode(
+            identity_of_object(self._initial),
+            self._calls_own_code,
+            schemas=self.other_releases.pack_own(),
+            on_member_schemas=self.other_releases.update,
+        )
+
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
             names = {cbor2.loads(call)[0] for call in split_calls(payload) or [payload] if call}
@@ -422,28 +432,27 @@ class Replicated(StateMachine, Generic[S]):
     def _read_call(
         self, name: str, plain: dict[str, Any], schema: ActiveSchema | None, index: Index
     ) -> tuple[_Found, dict[str, Any]]:
-        """Return the command and the arguments of a logged call, or raise `MachineTooOld`."""
+        """Return the command and the arguments of a logged call, or raise `UnreadableCall`."""
         try:
             if (found := self._commands.get(name)) is not None:
                 plain = plain if schema is None else schema.read(name, plain)
                 return found, found.command.arguments(plain)
             why = (
                 f"entry {index} asks for {name!r}, which {type(self.state).__name__} does not "
-                f"have: {RUN_FORMER_RELEASE}. A renamed method can also keep its old name with "
-                f"`@command(name={name!r})`"
+                f"have (a renamed method can keep its old name with `@command(name={name!r})`)"
             )
         except Untranslatable as error:
-            call = f"the call of {name!r} in entry {index}"
-            why = needed_by_data(error, call)
+            call, hidden = f"the call of {name!r} in entry {index}", error.without_values()
+            why = needed_by_data(hidden, call)
             if error.place == f".{error.field}" and not error.is_absent:
-                why = f"{call} has the argument {error}, which it now lacks: {RUN_FORMER_RELEASE}"
-        except Exception as error:  # noqa: BLE001 - reported as MachineTooOld
+                why = f"{call} has the argument `{error.field}`, which it now lacks"
+        except Exception as error:  # noqa: BLE001 - its text may quote the arguments
             raise_if_local(error)
             why = (
-                f"entry {index} asks for {self._commands[name].command} with {plain!r:.200}, which "
-                f"it does not take, {error!r:.200}: run a release that takes these arguments"
+                f"entry {index} asks for {self._commands[name].command} with arguments that it "
+                f"does not take ({type(error).__name__})"
             )
-        raise stopped_by_data(why)
+        raise UnreadableCall.because(why)
 
     def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
         calls = split_calls(payload)

@@ -13,6 +13,7 @@ here are *plain*: converted to the types that CBOR supports, but not yet encoded
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -65,12 +66,19 @@ class Untranslatable(ValueError):
         """True if the target needs a field for which there is neither a value nor a default."""
         return self.value is _ABSENT
 
+    def without_values(self) -> Untranslatable:
+        """Return a copy that a log may show. It hides keys too, which may be secrets."""
+        hidden = Untranslatable(self.value if self.is_absent else ..., self.field)
+        hidden.place = re.sub(r"(?s)\[.*\]", "[...]", self.place)
+        return hidden
+
     def __repr__(self) -> str:
         return f"an unknown value, {self}"
 
     def __str__(self) -> str:
         place = f"`{self.place.removeprefix('.'):.100}`"
-        return f"no value for {place}" if self.is_absent else f"{place} = {self.value!r:.100}"
+        value = "..." if self.value is ... else repr(self.value)
+        return f"no value for {place}" if self.is_absent else f"{place} = {value:.100}"
 
 
 class Purpose(Enum):

@@ -39,7 +39,7 @@ from quorumkit.errors import reason_of
 from quorumkit.strict_cbor import STRICT
 from quorumkit.versions import Versions, negotiate
 
-VERSIONS: Final = Versions(2, 2)
+VERSIONS: Final = Versions(3, 3)
 
 POLL_SECONDS: Final = 5.0
 """While watches wait, their server passes a read barrier this often. If that fails, so do they, and

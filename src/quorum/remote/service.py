@@ -427,7 +427,8 @@ class Service:
         """Return why this server cannot show new entries; an empty text if it can."""
         statistics = self._server.statistics()
         is_behind = statistics.leader is None or statistics.removed or statistics.stalled
-        return check(statistics).why if is_behind or statistics.difference else ""
+        is_outvoted = statistics.difference is not None and statistics.difference.outvoted
+        return check(statistics).why if is_behind or is_outvoted else ""
 
     def _query(self, call: bytes) -> Query:
         """Decode a client's query."""

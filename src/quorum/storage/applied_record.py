@@ -47,7 +47,7 @@ class AppliedRecord:
     matter if their code is edited. If no other server answers, those may include commits.
     """
     difference: Difference | None
-    """The finding, if the server is outvoted."""
+    """The finding, if the server is outvoted or tied."""
     agreed: Index
     """The last entry at which a comparison had found the state right; 0 if none is known."""
 
@@ -98,8 +98,10 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
         agreed = 0  # 0.4 has left the end of a longer progress here
     digests.sort(key=lambda digest: digest.index)
     code = sum(described["code"].values())
-    # 0.4 has only the flag, and so has a server that crashed right after the finding.
-    first, last, others, *_ = described.get("difference") or (agreed + 1, digests[-1].index, ())
+    # A server that crashed right after it was outvoted has only the flag.
+    unknown = agreed + 1, digests[-1].index, (), True
+    first, last, others, was_decided = described.get("difference") or unknown
+    difference = Difference(first, last, tuple(others), bool(is_outvoted))
     return AppliedRecord(
         server_id=described["server_id"],
         code=code,
@@ -107,7 +109,7 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
         digests=tuple(digests),
         term=term,
         led_term=led_term,
-        difference=Difference(first, last, tuple(others)) if is_outvoted else None,
+        difference=difference if is_outvoted or not was_decided else None,
         agreed=agreed,
     )
 

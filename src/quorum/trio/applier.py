@@ -30,6 +30,7 @@ from quorum.core.events import EntriesApplied, Recovered
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
+from quorum.machine.command_code import UnreadableCall
 from quorum.machine.state_machine import (
     StateMachine,
     resume_version,
@@ -80,6 +81,10 @@ class _Pause(NamedTuple):
     ended: trio.Event
 
 
+def _reraise(error: Exception) -> None:
+    raise error
+
+
 class Applier:
     """Performs the `Apply`, `Restore` and `Snapshot` effects for one state machine."""
 
@@ -94,6 +99,7 @@ class Applier:
         digests: DigestTaker | None = None,
         recorder: Recorder | None = None,
         wait_durable: Callable[[SnapshotMark], Awaitable[None]] | None = None,
+        on_unreadable_call: Callable[[UnreadableCall], None] = _reraise,
     ) -> None:
         self.index: Index = 0
         """The machine has applied all entries up to this one."""
@@ -105,7 +111,7 @@ class Applier:
         self._host, self._machine = host, host.machine
         self._is_threaded = host.thread is not None
         self._gathering: trio.CancelScope | None = None
-        self._wait_durable = wait_durable
+        self._wait_durable, self._on_unreadable_call = wait_durable, on_unreadable_call
         self.version = 1
         """The active version of the state machine (`StateMachine.version`) at `index`."""
         self._storage = storage
@@ -130,6 +136,7 @@ class Applier:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         if (
             self._effects
+            or not self.has_state
             or (self._is_threaded and not self._is_awaited)
             or type(order) is not Apply
             or not _is_one_slice(order.entries)
@@ -137,16 +144,23 @@ class Applier:
         ):
             self._enqueue(order)
             return ()
+        try:
+            return self._apply_at_once(order.entries)
+        except UnreadableCall as error:
+            self._on_unreadable_call(error)
+            return ()
+
+    def _apply_at_once(self, entries: Entries) -> Sequence[EntriesApplied]:
         self.is_settled = False
         if self._host.thread is None:
-            results = self._results(order.entries)
+            results = self._results(entries)
         else:
-            job = self._host.thread.start(partial(self._apply_in_place, order.entries))
+            job = self._host.thread.start(partial(self._apply_in_place, entries))
             if not job.ends_within(SHORT_SECONDS):
-                self._enqueue(_Started(order.entries, job))
+                self._enqueue(_Started(entries, job))
                 return ()
             results = job.result_now()
-        self._report(order.entries, results)
+        self._report(entries, results)
         return (EntriesApplied(self.index),)
 
     def hurry(self) -> None:
@@ -215,6 +229,8 @@ class Applier:
     def discard_state(self) -> None:
         """Hide the state from readers, because it may be wrong, until a `Restore` replaces it."""
         self.has_state, self.index = False, 0
+        if self._recorder is not None:
+            self._recorder.is_recording = False
         if self._digests is not None:
             self._digests.restored(SnapshotMark())
 
@@ -254,25 +270,35 @@ class Applier:
                 await self._has_effects.wait()
                 await self._gather()
                 while self._effects:
-                    match self._effects[0]:
-                        case Apply(entries):
-                            await self._apply_slices(entries)
-                        case _Started(entries, job):
-                            self._report(entries, await job.result())
-                            self._inbox.put(EntriesApplied(self.index))
-                        case Restore(mark):
-                            await self._install(mark)
-                        case Snapshot(mark):
-                            if self._recorder is not None:
-                                self._recorder.snapshot_begun()
-                            await self._snapshots.take(mark, nursery)
-                        case _Pause(begun, ended):
-                            begun.set()
-                            await ended.wait()
-                        case DigestTaker() as digests:
-                            await digests.take()
+                    try:
+                        await self._perform_oldest(nursery)
+                    except UnreadableCall as error:
+                        self._on_unreadable_call(error)
                     self._effects.popleft()
                 self._has_effects = trio.Event()
+
+    async def _perform_oldest(self, nursery: trio.Nursery) -> None:
+        match self._effects[0]:
+            case Apply() | DigestTaker() if not self.has_state:
+                pass  # it was ordered before the core learned that the state is discarded
+            case Snapshot(mark) if not self.has_state:
+                self._snapshots.skip(mark)
+            case Apply(entries):
+                await self._apply_slices(entries)
+            case _Started(entries, job):
+                self._report(entries, await job.result())
+                self._inbox.put(EntriesApplied(self.index))
+            case Restore(mark):
+                await self._install(mark)
+            case Snapshot(mark):
+                if self._recorder is not None:
+                    self._recorder.snapshot_begun()
+                await self._snapshots.take(mark, nursery)
+            case _Pause(begun, ended):
+                begun.set()
+                await ended.wait()
+            case DigestTaker() as digests:
+                await digests.take()
 
     async def _gather(self) -> None:
         """Wait for more entries, if a thread is to get a short run that nobody waits for."""

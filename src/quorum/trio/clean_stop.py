@@ -34,7 +34,7 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
     recorder, statistics = loop.recorder, loop.core.statistics()
     if recorder is None or not recorder.is_recording or loop.failure or statistics.stalled:
         return
-    if statistics.difference is not None:
+    if loop.core.is_outvoted:
         return  # a wrong state must not replace the log
     index = loop.applier.index
     if not (loop.applier.is_settled and statistics.snapshot_index <= index <= statistics.durable):

@@ -1,4 +1,4 @@
-"""The driver's part when a server is outvoted (see `quorum.core.extensions.comparison`).
+"""The driver's part when a server is outvoted or tied (see `quorum.core.extensions.comparison`).
 
 It records the finding for the next start, saves the state before the leader's replaces it, and
 notices when an operator chooses this state.
@@ -44,7 +44,8 @@ async def keep_differences(loop: Loop) -> None:
             await _record(loop, recorded := difference)
         async with background_tasks() as nursery:
             if difference is not None:
-                nursery.start_soon(_allow_repair, loop, difference)
+                if difference.outvoted:
+                    nursery.start_soon(_allow_repair, loop, difference)
                 nursery.start_soon(_await_operator, loop, difference)
             await loop.verdict.wait()
 
@@ -53,7 +54,7 @@ async def _record(loop: Loop, difference: Difference | None) -> None:
     if loop.recorder is not None:
         await loop.recorder.save()
     elif isinstance(loop.storage, KeepsAppliedRecord):  # a machine on bytes records nothing else
-        progress = pack_progress([Digest(0, b"")], 0, 0, is_outvoted=difference is not None)
+        progress = pack_progress([Digest(0, b"")], 0, 0, is_outvoted=loop.core.is_outvoted)
         server_id = loop.core.identity.server_id
         await loop.storage.save_applied(pack_record(progress, server_id, 0, difference))
 

@@ -39,8 +39,10 @@ from quorum.core.events import (
     Received,
     SearchEnded,
     SnapshotArrived,
+    StateDiscarded,
 )
 from quorum.core.extensions.comparison import VERDICTS
+from quorum.core.extensions.schemas import SCHEMAS_CHANGED
 from quorum.core.messages import (
     Entries,
     Identity,
@@ -54,9 +56,9 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Raft
 from quorum.core.snapshots import turn_of
-from quorum.errors import QuorumError, Stopped
+from quorum.errors import MachineFailed, QuorumError, Stopped
 from quorum.log import log_event
-from quorum.machine.command_code import CommandCode
+from quorum.machine.command_code import CommandCode, UnreadableCall
 from quorum.net.link import FindsCluster, Link
 from quorum.pending.futures import MakeError
 from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
@@ -121,6 +123,9 @@ class Loop:
         """Set when this server is outvoted, and when that ends (see `difference_keeper`)."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
+        self.state_discarded = trio.Event()
+        self.failure_without_state: MachineFailed | None = None
+        """See `take_leaders_state`."""
         self.led_term: Term = 0
         """The last term in which this server has led since it started."""
         self.is_closed = False
@@ -173,7 +178,26 @@ class Loop:
             digests=self.digests,
             recorder=self.recorder,
             wait_durable=self._wait_durable,
+            on_unreadable_call=self.on_unreadable_call,
         )
+
+    def on_unreadable_call(self, error: UnreadableCall) -> None:
+        """Take the leader's state, or else raise the error."""
+        # A state that differs must be backed up or chosen, so it is never just discarded.
+        if self.recorder is None or self.recorder.difference is not None:
+            raise error
+        self.take_leaders_state(str(error), error)
+
+    def take_leaders_state(self, problem: str, failure: MachineFailed) -> None:
+        """Discard the state. The server stops with `failure` if no other one can replace it."""
+        if self.core.statistics().members.voters == (self.id,):
+            raise failure
+        text = "%(server)s takes the state from the leader, because %(problem)s"
+        log_event(WARNING, "replay_differs", text, server=self.id, problem=problem)
+        self.applier.discard_state()
+        self.inbox.put(StateDiscarded())
+        self.failure_without_state = failure
+        self.state_discarded.set()
 
     # Start and stop.
 
@@ -361,6 +385,8 @@ class Loop:
             case Report(event, text, warning):
                 if event in VERDICTS:
                     self._note_verdict()
+                elif event == SCHEMAS_CHANGED and self.recorder is not None:
+                    self.recorder.code.on_member_schemas(self.core.member_schemas)
                 level = WARNING if warning else INFO
                 log_event(level, event, "%(server)s %(detail)s", server=self.id, detail=text)
             case _ as never:

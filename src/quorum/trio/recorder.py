@@ -67,7 +67,7 @@ class Recorder:
         self.has_own_code = bool(code.identity)
         """False if all commands are those of the library, which the application cannot edit."""
         self.difference: Difference | None = None
-        """The finding, while this server is outvoted."""
+        """The finding, while this server is outvoted or tied."""
         self.is_recording = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._server_id = digests, server_id
@@ -182,7 +182,10 @@ class Recorder:
     def _progress(self, led_term: Term) -> bytes:
         states = () if self._state is None else (self._state,)
         digests = (*self._snapshots, *states, self._digests.position())
-        is_outvoted, agreed = self.difference is not None, self._last_agreed()
+        is_outvoted, agreed = (
+            bool(self.difference and self.difference.outvoted),
+            self._last_agreed(),
+        )
         return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted, agreed=agreed)
 
     def _take_digest(self) -> None:

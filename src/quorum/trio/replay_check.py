@@ -6,9 +6,10 @@ told of. So the server compares its replay with the `AppliedRecord` before it do
 does not trust the replay if
 
 1. the state differs from the recorded digest,
-2. the commands after that digest give other results, or
+2. the commands after that digest give other results,
 3. the code was edited, and the log calls it after that digest. This includes those that this
-   server has never applied, because another server may have acknowledged them.
+   server has never applied, because another server may have acknowledged them. Or
+4. the log has a call that this release lacks, as after a rollback.
 
 An outvoted server needs no check, because it answers nothing before a comparison.
 
@@ -27,11 +28,11 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from quorum.core.events import Recovered, StateDiscarded
+from quorum.core.events import Recovered
 from quorum.core.messages import Digest, Index, Term
 from quorum.errors import MachineFailed
 from quorum.log import log_event
-from quorum.machine.command_code import CommandCode
+from quorum.machine.command_code import CommandCode, UnreadableCall
 from quorum.storage.acceptance import directory_of, load_accepted
 from quorum.storage.applied_record import AppliedRecord
 from quorum.trio.loop import Loop
@@ -59,42 +60,46 @@ def applied_index_of(record: AppliedRecord | None, found: Recovered) -> Index:
     return found.mark.index
 
 
-async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> str:
-    """Replay the log. Return the reason to distrust the result, or an empty string if none.
+async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> None:
+    """Replay the log. If the result cannot be trusted, ask for the leader's state.
 
     Raises:
         MachineFailed: it cannot be trusted, and the cluster has no other server.
 
     """
-    assert loop.recorder is not None
     await loop.applier.restore(found.mark)
+    try:
+        await _replay_if_trusted(loop, found, record)
+    except UnreadableCall as error:
+        loop.on_unreadable_call(error)
+
+
+async def _replay_if_trusted(loop: Loop, found: Recovered, record: AppliedRecord | None) -> None:
+    assert loop.recorder is not None
     problem = "" if record is None else await _replay_and_compare(loop, found, record)
-    if problem and record == await load_accepted(loop.storage):
+    if problem and record != await load_accepted(loop.storage):
+        loop.take_leaders_state(problem, _refusal(loop, problem))
+        return
+    if problem:
         text = "%(server)s starts because an operator has accepted its replay, although %(problem)s"
         log_event(WARNING, "replay_accepted", text, server=loop.id, problem=problem)
-        problem = ""
-    if not problem:
-        await _replay_through(loop, found, applied_index_of(record, found))
-        await loop.recorder.begin(record.led_term if record else 0)
-        return ""
-    if loop.core.statistics().members.voters == (loop.id,):
-        raise _refusal(loop, problem)
-    text = "%(server)s takes the state from the leader, because %(problem)s"
-    log_event(WARNING, "replay_differs", text, server=loop.id, problem=problem)
-    loop.applier.discard_state()
-    loop.inbox.put(StateDiscarded())
-    return problem
+    await _replay_through(loop, found, applied_index_of(record, found))
+    await loop.recorder.begin(record.led_term if record else 0)
 
 
-async def stop_without_leader(loop: Loop, problem: str) -> None:
-    """Return when the state has arrived; raise `MachineFailed` if no leader is there to send it."""
-    patience, heard = PATIENCE_TIMEOUTS * loop.config.election_timeout, trio.current_time()
-    while not loop.applier.has_state:
-        if loop.announced.leader is not None:
-            heard = trio.current_time()
-        elif trio.current_time() - heard > patience and loop.core.statistics().needs_state:
-            raise _refusal(loop, problem)
-        await trio.sleep(loop.config.heartbeat)
+async def stop_without_leader(loop: Loop) -> None:
+    """Raise `MachineFailed` if the server ever needs a state, and no leader is there to send it."""
+    patience = PATIENCE_TIMEOUTS * loop.config.election_timeout
+    while True:
+        await loop.state_discarded.wait()
+        loop.state_discarded, heard = trio.Event(), trio.current_time()
+        while not loop.applier.has_state:
+            if loop.announced.leader is not None:
+                heard = trio.current_time()
+            elif trio.current_time() - heard > patience and loop.core.statistics().needs_state:
+                assert loop.failure_without_state is not None
+                raise loop.failure_without_state
+            await trio.sleep(loop.config.heartbeat)
 
 
 async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecord) -> str:

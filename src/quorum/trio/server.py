@@ -639,8 +639,8 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     config: Config,
     random: Random,
     check: int,
-) -> tuple[Loop, str]:
-    """Load the storage, and return the loop and the reason to distrust its replay, if any."""
+) -> Loop:
+    """Load the storage, and return the loop with the state from before the restart."""
     machine, found = host.machine, await storage.load()
     await host.open(storage)
     recovered = await finish_recovery(id, host, storage, found)
@@ -664,6 +664,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         random=random,
         machine_version=machine.version,
         machine_release=machine.release,
+        machine_schemas=code.schemas if code else b"",
         searching=isinstance(links, FindsCluster),
         applied=applied,
         code=code.identity if code else 0,
@@ -674,7 +675,9 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
     if kept is not None:
         await loop.applier.resume(kept)
-    return loop, "" if code is None else await replay(loop, recovered, record)
+    if code is not None:
+        await replay(loop, recovered, record)
+    return loop
 
 
 @asynccontextmanager
@@ -711,7 +714,7 @@ async def open_server(
         check_usable(machine)
         host = MachineHost(machine)
         await host.call(lambda: resume_version(machine, 1, 0))
-        loop, distrust = await _prepare(id, host, storage, links, config, random or Random(), check)
+        loop = await _prepare(id, host, storage, links, config, random or Random(), check)
         loop.pending.timeout, stored = timeout, loop.core.snapshot_mark
         async with trio.open_nursery() as nursery:
             try:
@@ -726,10 +729,7 @@ async def open_server(
                         keep = partial(keep_address, loop, links.announcer, nursery)
                         nursery.start_soon(loop.supervise, keep)
                     nursery.start_soon(loop.supervise, partial(keep_differences, loop))
-                    if distrust:
-                        nursery.start_soon(
-                            loop.supervise, partial(stop_without_leader, loop, distrust)
-                        )
+                    nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
                     yield server
             except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
                 problem = error

@@ -14,6 +14,8 @@ import trio
 
 from quorumkit.addresses import format_address
 from quorumkit.event_log import log_event
+from quorumkit.handshakes import Handshakes
+from quorumkit.listeners import peer_host
 from rumor.config import Config
 from rumor.core.effects import SendRequest
 from rumor.core.messages import Address, Refusal, Refused, Reply, Request
@@ -65,7 +67,7 @@ class StreamTransport:
         self._config = config
         self._answer = answer
         self._opening = trio.CapacityLimiter(config.tuning.exchanges_max)
-        self._serving = 0
+        self._serving = Handshakes(config.tuning.exchanges_max)
         self._failures: dict[Address, str] = {}
 
     @property
@@ -106,13 +108,11 @@ class StreamTransport:
     async def serve(self, stream: trio.abc.Stream) -> None:
         """Answer one request on a stream that another member has opened."""
         traffic = self._traffic
-        if self._serving >= self._config.tuning.exchanges_max:
-            traffic.streams_refused += 1
-            await trio.aclose_forcefully(stream)
-            return
-        self._serving += 1
+        if len(self._serving) >= self._config.tuning.exchanges_max:
+            traffic.streams_refused += 1  # an older one makes room
+        host = peer_host(stream) if isinstance(stream, trio.SocketStream) else ""
         try:
-            with trio.fail_after(self._config.tuning.stream_timeout):
+            with self._serving.limited(host, self._config.tuning.stream_timeout):
                 async with stream:
                     await self._serve(stream)
                     traffic.streams_served += 1
@@ -122,8 +122,6 @@ class StreamTransport:
             log_event(
                 log, logging.DEBUG, "stream_failed", text, agent=self._name, error=repr(error)
             )
-        finally:
-            self._serving -= 1
 
     async def _serve(self, stream: trio.abc.Stream) -> None:
         bytes_max, sealer = self._config.tuning.stream_bytes_max, self._sealer

@@ -56,6 +56,10 @@ class Kind(ABC):
     def edit(self, code: Path, release: int) -> str:
         """Add something to the program in this folder. Return a command that uses it."""
 
+    def add_command(self, code: Path, release: int) -> str:
+        """Like `edit`, but store nothing that the former release could not read."""
+        return self.edit(code, release)
+
     def change_effect(self, code: Path) -> None:  # noqa: B027 - SQLite's servers run no such code
         """Let the program in this folder compute another state from the same orders."""
 

@@ -72,5 +72,11 @@ class ReplicatedClass(Kind):
         (code / "use_release.py").write_text(CALL_OF_NEW_COMMAND.format(release=release))
         return "python use_release.py"
 
+    def add_command(self, code: Path, release: int) -> str:
+        """The call leaves the new field at its default."""
+        use_release = self.edit(code, release)
+        replace_once(code / "use_release.py", ", 10)", ", 0)")
+        return use_release
+
     def change_effect(self, code: Path) -> None:
         replace_once(code / "busy_shop.py", "FEE = ", "FEE = 1 + ")

@@ -4,11 +4,13 @@ import asyncio
 import queue
 import subprocess
 import sys
+import threading
 from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta, timezone
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -20,6 +22,7 @@ from quorum import open_replica as open_in_trio
 from quorum.batteries import Run, RunStatus, Schedules, every, job_worker
 from quorum.batteries.clock_vote import ClockVote
 from quorum.batteries.job_records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
+from quorum.batteries.job_scheduler import Scheduler
 from quorum.batteries.schedules import ATTEMPTS_MAX, Claim
 from quorum.cli.app import main
 from quorum.config import Config
@@ -368,6 +371,20 @@ async def test_the_schedule_of_the_newest_worker_applies(autojump_clock, schedul
     assert [10, 18, 27, 30, 40] == job.due
 
 
+async def test_the_schedule_of_a_worker_lasts_as_long_as_that_lives(
+    autojump_clock, schedules, monkeypatch
+):
+    """The canary has made the job nightly by mistake, and dies without a farewell."""
+    job = Job()
+    monkeypatch.setattr(Scheduler, "leave", AsyncMock())
+    async with every(schedules, 10, job.run):
+        await trio.sleep_until(11)
+        await run_until(100, schedules, 86400, job)
+        assert [10] == job.due
+        await trio.sleep_until(145)
+        assert 140 == job.due[-1]
+
+
 def test_a_unit_test_can_make_a_run():
     """It needs neither trio nor a server."""
     run = Run(START)
@@ -687,3 +704,18 @@ def test_the_command_runs_a_job_and_ends_the_run(capsys):
 
         assert 1 == main(["jobs", links.address, "--run", "swep"])
         assert "choose one of ['sweep']" in capsys.readouterr().err
+
+
+def test_a_run_inherits_no_thread():
+    """Django keeps its connection for each thread, even a broken one."""
+    local, inherited = threading.local(), queue.Queue()
+
+    def job(_run):
+        inherited.put(hasattr(local, "connection"))
+        local.connection = "broken"
+
+    with (
+        blocking.open_replica("ann", Schedules(), **alone()) as schedules,
+        every(schedules, 0.05, job),
+    ):
+        assert [False] * 5 == [inherited.get(timeout=60) for _ in range(5)]

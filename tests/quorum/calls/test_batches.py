@@ -239,7 +239,7 @@ def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatc
     machine, restored = (with_sessions(Notes(), result_bytes_max=2500) for _ in range(2))
     calls = [encode(Notes.make, size) for size in (2000, 2001, 2002, 1)]
     first, again = (command_request(1, 1, 1, join_calls(it)) for it in (calls, [GAP, *calls[1:]]))
-    _, results = apply(machine, 1, open_request(), first)
+    _, results = apply(machine, 1, open_request(1), first)
     restored.restore(snapshot_bytes(machine))
     (kept,) = apply(restored, 3, again)
     assert [kept[0], kept[1], type(kept[2]), kept[3]] == [*results[:2], WithoutResult, results[3]]

@@ -36,8 +36,8 @@ def test_a_command_is_what_went_into_the_envelope(session, numbers, command):
 
 def test_the_other_requests_have_their_fields_only():
     """They carry a TTL, an acknowledgement, or nothing."""
-    assert (Request.OPEN, 0, 0, 0) == parse(open_request(250))
-    assert 250 == parse_ttl(open_request(250))
+    assert (Request.OPEN, 7, 0, 0) == parse(open_request(7, 250))
+    assert 250 == parse_ttl(open_request(7, 250))
     assert (Request.KEEP_ALIVE, 7, 0, 3) == parse(keep_alive_request(7, 3))
     assert (Request.CLOSE, 7, 0, 0) == parse(close_request(7))
 
@@ -52,13 +52,12 @@ def header(kind, session=0, sequence=0, below=0, payload=b""):
     [
         b"",
         MAGIC,
-        open_request()[:-1],
-        open_request() + b"x",
+        open_request(7)[:-1],
+        open_request(7) + b"x",
         b"x" + command_request(1, 1, 1, b"x")[1:],
         header(0),
         header(5, 1, 1, 1),
         header(255),
-        header(Request.OPEN, 1, payload=bytes(8)),
         header(Request.OPEN, 0, 1, payload=bytes(8)),
         header(Request.COMMAND, 0, 1, 1),
         header(Request.COMMAND, 1, 0, 0),

@@ -113,16 +113,22 @@ def feed(sessions) -> Feed:
     return Feed(sessions)
 
 
-def test_a_session_is_named_by_the_index_that_opened_it(feed):
+def test_a_session_has_the_id_of_its_request(feed):
     """Its time to live is what was asked for, up to the machine's; the window is the machine's."""
-    assert [(1, 10 * SECOND, 4), (2, 5, 4), (3, 10 * SECOND, 4)] == feed(
-        open_request(), open_request(5), open_request(99 * SECOND)
+    assert [(70, 10 * SECOND, 4), (8, 5, 4), (9, 10 * SECOND, 4)] == feed(
+        open_request(70), open_request(8, 5), open_request(9, 99 * SECOND)
     )
+
+
+def test_the_sessions_in_a_log_of_0_5_keep_their_commands(feed, sessions):
+    """They had the index of their first entry as their ID."""
+    feed(b"plain", open_request(0), command_request(2, 1, 1, b"a"))
+    assert ["plain", "a"] == lines(sessions)
 
 
 def test_a_repetition_gets_the_result_and_changes_nothing(feed, sessions):
     """Duplicates in the same or a later run get the cached result, even if it is a failure."""
-    feed(open_request())
+    feed(open_request(1))
     once, refused = command_request(1, 1, 1, b"a"), command_request(1, 2, 1, b"no")
     assert [(1, "a")] * 2 == feed(once, once)
     assert (1, "a") == feed(once)
@@ -132,7 +138,7 @@ def test_a_repetition_gets_the_result_and_changes_nothing(feed, sessions):
 
 def test_numbers_may_come_in_any_order(feed, sessions):
     """Commands that are under way together overtake each other."""
-    feed(open_request())
+    feed(open_request(1))
     third, first = command_request(1, 3, 1, b"c"), command_request(1, 1, 1, b"a")
     assert [(1, "c"), (2, "a"), (1, "c")] == feed(third, first, third)
     assert ["c", "a"] == lines(sessions)
@@ -140,7 +146,7 @@ def test_numbers_may_come_in_any_order(feed, sessions):
 
 def test_an_acknowledged_result_is_forgotten_and_its_command_never_applied_again(feed, sessions):
     """`below` comes with any request, and never goes back."""
-    feed(open_request(), command_request(1, 1, 1, b"a"))
+    feed(open_request(1), command_request(1, 1, 1, b"a"))
     before = len(snapshot_bytes(sessions))
     feed(keep_alive_request(1, 3))
     assert len(snapshot_bytes(sessions)) < before
@@ -153,7 +159,7 @@ def test_an_acknowledged_result_is_forgotten_and_its_command_never_applied_again
 
 def test_numbers_beyond_the_window_are_refused(feed, sessions):
     """This bounds the cache per client; acknowledgements move the window."""
-    feed(open_request())
+    feed(open_request(1))
     assert (1, "d") == feed(command_request(1, 4, 1, b"d"))
     refused = feed(command_request(1, 5, 1, b"e"))
     assert isinstance(refused, Failed)
@@ -164,7 +170,7 @@ def test_numbers_beyond_the_window_are_refused(feed, sessions):
 
 def test_a_session_ends_past_its_time_to_live_by_the_stamps(feed, sessions):
     """The session expires only after its TTL, and its later commands are refused."""
-    feed(open_request(), command_request(1, 1, 1, b"a"))
+    feed(open_request(1), command_request(1, 1, 1, b"a"))
     assert (1, "a") == feed(command_request(1, 1, 1, b"a"), after=10 * SECOND)
     feed(b"another's", after=10 * SECOND)
     assert 1 == len(sessions)
@@ -176,7 +182,7 @@ def test_a_session_ends_past_its_time_to_live_by_the_stamps(feed, sessions):
 
 def test_any_request_keeps_a_session_alive(feed, sessions):
     """Keepalives, new commands, duplicates and refused commands all count."""
-    feed(open_request())
+    feed(open_request(1))
     for word in (
         keep_alive_request(1, 1),
         command_request(1, 1, 1, b"a"),
@@ -190,16 +196,16 @@ def test_any_request_keeps_a_session_alive(feed, sessions):
 
 def test_sessions_expire_each_in_its_own_time(feed, sessions):
     """A session with a shorter TTL expires first, even if it was active more recently."""
-    feed(open_request())
-    feed(open_request(2 * SECOND), after=1 * SECOND)
+    feed(open_request(1))
+    feed(open_request(2, 2 * SECOND), after=1 * SECOND)
     feed(b"x", after=2 * SECOND + 1)
     assert [None, EXPIRED] == feed(keep_alive_request(1, 1), keep_alive_request(2, 1))
 
 
 def test_one_session_too_many_ends_the_one_silent_for_longest(feed, sessions):
     """The least recently active session is evicted, not the oldest."""
-    feed(open_request(), open_request(), open_request(), keep_alive_request(1, 1))
-    assert (5, 10 * SECOND, 4) == feed(open_request())
+    feed(open_request(1), open_request(2), open_request(3), keep_alive_request(1, 1))
+    assert (5, 10 * SECOND, 4) == feed(open_request(5))
     assert [EXPIRED, None, None, None] == feed(
         *(keep_alive_request(key, 1) for key in (2, 1, 3, 5))
     )
@@ -207,7 +213,7 @@ def test_one_session_too_many_ends_the_one_silent_for_longest(feed, sessions):
 
 def test_a_closed_session_is_gone(feed, sessions):
     """Closing twice is no error; what comes late is refused."""
-    feed(open_request(), command_request(1, 1, 1, b"a"))
+    feed(open_request(1), command_request(1, 1, 1, b"a"))
     assert [None, None, EXPIRED] == feed(
         close_request(1), close_request(1), command_request(1, 1, 1, b"a")
     )
@@ -218,14 +224,14 @@ def test_a_closed_session_is_gone(feed, sessions):
 def test_opening_and_closing_for_ever_takes_no_memory(feed, sessions):
     """The deadlines of closed sessions are forgotten before they are due."""
     for _ in range(50):
-        key, _, _ = feed(open_request())
+        key, _, _ = feed(open_request(feed.next))
         feed(close_request(key))
     assert len(sessions._deadlines) <= 7
 
 
 def test_an_old_id_is_never_given_again(feed, sessions):
     """A request for a session that never was is refused, also if its number is a command's."""
-    feed(open_request(), b"plain", close_request(1))
+    feed(open_request(1), b"plain", close_request(1))
     for key in (1, 2, 3, 99):
         assert EXPIRED == feed(command_request(key, 1, 1, b"a"))
     assert ["plain"] == lines(sessions)
@@ -239,7 +245,7 @@ def test_commands_without_an_envelope_pass_through(feed, sessions):
 
 def test_the_machine_gets_runs_and_indexes_as_in_the_log(feed, sessions):
     """Only an entry that is not for the machine splits a run."""
-    feed(open_request())
+    feed(open_request(1))
     new = [command_request(1, number, 1, b"%d" % number) for number in (1, 2, 3)]
     feed(new[0], b"plain", new[1], new[0], keep_alive_request(1, 1), new[2], b"last")
     assert [3, 2] == sessions.machine.runs
@@ -250,7 +256,7 @@ def test_a_result_that_cannot_be_cached_is_replaced():
     """The caller must not retry, and a duplicate gets the same placeholder."""
     machine = Answers(odd={1, 2}, big=b"x" * 2000, plain=[(), {"k": None}])
     feed = Feed(Sessions(machine, result_bytes_max=1024))
-    feed(open_request())
+    feed(open_request(1))
     for number, (name, reason) in enumerate(
         [("odd", "a set is not a plain value"), ("big", "it takes more than 1024 bytes")], 1
     ):
@@ -269,7 +275,7 @@ def test_a_refusal_stays_one_whatever_its_reason(reason):
     """A failure that cannot be cached unchanged must not look like a success."""
     feed = Feed(Sessions(Answers(no=Failed(reason)), result_bytes_max=1024))
     request = command_request(1, 1, 1, b"no")
-    _, first, second = feed(open_request(), request, request)
+    _, first, second = feed(open_request(1), request, request)
     assert isinstance(first, Failed)
     assert first == second
 
@@ -279,7 +285,7 @@ def test_a_remembered_result_is_not_changed_by_its_owner():
     values: list[int] = [1]
     feed = Feed(Sessions(Answers(values=values)))
     request = command_request(1, 1, 1, b"values")
-    feed(open_request(), request)
+    feed(open_request(1), request)
     values.append(2)
     assert [1] == feed(request)
 
@@ -289,7 +295,7 @@ def test_a_remembered_result_is_not_changed_by_its_owner():
     [
         MAGIC,
         MAGIC + b"nonsense",
-        open_request() + b"x",
+        open_request(1) + b"x",
         struct.pack("<4sBQQQ", MAGIC, 3, 1, 0, 0) + b"a",
         struct.pack("<4sBQQQ", MAGIC, 3, 1, 1, 2) + b"a",
         struct.pack("<4sBQQQ", MAGIC, 9, 1, 1, 1) + b"a",
@@ -297,7 +303,7 @@ def test_a_remembered_result_is_not_changed_by_its_owner():
 )
 def test_an_unsound_envelope_is_refused_and_does_nothing(feed, sessions, envelope):
     """It is an answer, not an exception, and it is not handed on as a command."""
-    feed(open_request())
+    feed(open_request(1))
     before = snapshot_bytes(sessions)
     answer = feed(envelope)
     assert isinstance(answer, Failed)
@@ -308,7 +314,7 @@ def test_an_unsound_envelope_is_refused_and_does_nothing(feed, sessions, envelop
 def test_a_machine_that_loses_a_result_is_found_out(feed, sessions):
     """The server stops then, as it does without sessions."""
     sessions.machine.apply = lambda _entries: []
-    feed(open_request())
+    feed(open_request(1))
     with pytest.raises(ValueError, match="0 results for 1 commands"):
         feed(command_request(1, 1, 1, b"a"))
 
@@ -324,7 +330,7 @@ def test_invalid_limits_are_refused(limits):
 
 def test_a_snapshot_under_other_limits_is_refused(feed, sessions):
     """Replicas with other limits would remember other things; nothing is changed."""
-    feed(open_request(), b"a")
+    feed(open_request(1), b"a")
     other = Sessions(Diary(), sessions_max=3, window_max=5, ttl_ms=10 * SECOND)
     with pytest.raises(ValueError, match="every replica needs the limits"):
         other.restore(snapshot_bytes(sessions))
@@ -335,9 +341,9 @@ def test_a_snapshot_under_other_limits_is_refused(feed, sessions):
 
 def test_a_snapshot_replaces_the_sessions_that_were_there(feed, sessions):
     """A server that was behind goes on from the leader's table, not from a mixture."""
-    feed(open_request(), command_request(1, 1, 1, b"a"))
+    feed(open_request(1), command_request(1, 1, 1, b"a"))
     snapshot = snapshot_bytes(sessions)
-    feed(open_request(), command_request(1, 2, 2, b"b"), after=3)
+    feed(open_request(3), command_request(1, 2, 2, b"b"), after=3)
     sessions.restore(snapshot)
     assert snapshot == snapshot_bytes(sessions)
     assert ["a"] == lines(sessions)
@@ -347,7 +353,7 @@ def test_a_snapshot_replaces_the_sessions_that_were_there(feed, sessions):
 
 def test_a_stamp_that_goes_back_does_not_turn_the_clock(sessions):
     """Leaders do not give such stamps; a session would live longer on replicas with a snapshot."""
-    sessions.apply(entries_of(1, [open_request(), b"x"], [5 * SECOND, 3 * SECOND]))
+    sessions.apply(entries_of(1, [open_request(1), b"x"], [5 * SECOND, 3 * SECOND]))
     twin = Sessions(Diary(), sessions_max=3, window_max=4, ttl_ms=10 * SECOND)
     twin.restore(snapshot_bytes(sessions))
     assert snapshot_bytes(sessions) == snapshot_bytes(twin)
@@ -355,7 +361,7 @@ def test_a_stamp_that_goes_back_does_not_turn_the_clock(sessions):
 
 def test_a_snapshot_that_the_machine_refuses_changes_nothing(feed, sessions):
     """The table is taken over together with the machine's part, or not at all."""
-    feed(open_request(), b"a")
+    feed(open_request(1), b"a")
     snapshot = snapshot_bytes(sessions)
     fresh = Sessions(Diary(), sessions_max=3, window_max=4, ttl_ms=10 * SECOND)
     with pytest.raises(json.JSONDecodeError):
@@ -434,7 +440,7 @@ def logs(draw: st.DrawFn) -> list[tuple[int, bytes]]:
                 draw(
                     st.sampled_from(
                         [
-                            open_request(draw(st.sampled_from([0, 30, 500]))),
+                            open_request(len(log) + 1, draw(st.sampled_from([0, 30, 500]))),
                             command_request(key, high, low, command),
                             command_request(key, high, 1, command),
                             command_request(key, low, 1, command),
@@ -490,7 +496,7 @@ def draw_request(random: Random) -> bytes:
     key, sequence = random.randint(1, 60), random.randint(1, 6)
     return random.choice(
         [
-            open_request(random.choice([0, 500, 5000])),
+            open_request(key, random.choice([0, 500, 5000])),
             command_request(key, sequence, random.randint(1, sequence), b"a"),
             command_request(key, sequence, 1, b"b"),
             keep_alive_request(key, sequence),

@@ -316,14 +316,14 @@ async def test_a_listener_that_never_answers_is_given_up(nursery, monkeypatch, c
 
 
 async def test_connections_have_a_limit(nursery, monkeypatch, caplog):
-    """More callers than that are closed at once."""
+    """More callers than that are closed after their handshakes."""
     monkeypatch.setattr(links, "CONNECTIONS_MAX", 1)
     bob, _ = await open_links(nursery, "bob")
     async with await call(bob) as first:
         await greet(first, Hello("test", "ann"), limit=LIMIT)
         async with await call(bob) as second:
-            with pytest.raises((ProtocolError, trio.BrokenResourceError)):
-                await greet(second, Hello("test", "cem"), limit=LIMIT)
+            await greet(second, Hello("test", "cem"), limit=LIMIT)
+            assert b"" == await second.receive_some()
     assert "has 1 connections" in caplog.text
 
 

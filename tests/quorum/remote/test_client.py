@@ -234,7 +234,7 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
 
     async def lossy(self, request, *more):
         result = await perform(self, request, *more)
-        if request[0] in ("propose", "change") and request[:4] not in cut:
+        if request[0] in ("open_session", "propose", "change") and request[:4] not in cut:
             cut.append(request[:4])
             raise quorum.ProtocolError("cut by the test")
         return result

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 
 import pytest
 import trio
@@ -10,7 +10,7 @@ import trio
 import quorum
 from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.calls import batches
-from quorum.net import client_port, connection
+from quorum.net import connection
 from quorum.net.framing import MAGIC, PREFIX
 from quorum.remote import answers, protocol
 from quorum.remote.core import client as client_core
@@ -123,21 +123,3 @@ async def test_a_client_can_hold_a_lock(secure):
     async with hold(lock):
         assert not await lock.read(Lock.is_free)
     assert await lock.read(Lock.is_free)
-
-
-async def test_clients_and_silent_callers_share_one_limit(monkeypatch):
-    """With a limit each they could take all 1,024 files of a process, and stop its journal."""
-    monkeypatch.setattr(client_port, "CLIENTS_MAX", 4)
-    monkeypatch.setattr(client_port, "SPARE_CONNECTIONS", 1)
-    port = client_port.ClientPort("a", None)
-    monkeypatch.setattr(port, "serve", pytest.fail)  # no caller completes its handshake
-    async with AsyncExitStack() as stack, trio.open_nursery() as tasks:
-        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        await stack.enter_async_context(listener)
-        for first_bytes in [PREFIX] * 4 + [b""] * 4:
-            caller = await trio.testing.open_stream_to_socket_listener(listener)
-            await (await stack.enter_async_context(caller)).send_all(first_bytes)
-            tasks.start_soon(port.take, await stack.enter_async_context(await listener.accept()))
-            await trio.testing.wait_all_tasks_blocked()
-        assert len(tasks.child_tasks) <= 5
-        tasks.cancel_scope.cancel()

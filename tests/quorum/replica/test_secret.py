@@ -1,17 +1,18 @@
-"""One secret closes a cluster, and a new cluster outside loopback must be closed."""
+"""One secret closes a cluster, and a cluster outside loopback must be closed."""
 
 from __future__ import annotations
 
 import logging
 import ssl
-from contextlib import suppress
+import sys
+from contextlib import redirect_stdout, suppress
 from functools import partial
 
 import pytest
 import trio
 
 import quorum
-from quorum.batteries import Counter
+from quorum.batteries import Counter, Lock
 from quorum.cli.app import main
 from quorum.net import client_port, tcp
 from quorum.net.framing import MAGIC, PREFIX
@@ -19,7 +20,7 @@ from quorum.net.tls import SecretTls
 from quorum.remote import protocol
 from quorum.settings import load_settings
 from quorumkit.addresses import parse_address
-from quorumkit.secret import new_secret
+from quorumkit.secret import new_secret, read_secret
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.trio.site import NAMES, Site
 
@@ -180,34 +181,58 @@ def test_either_form_of_the_secret_replaces_the_other_from_a_weaker_source(tmp_p
     assert [(OLD, None), (None, "other.key")] == found
 
 
-async def test_a_new_cluster_outside_loopback_is_closed_and_an_old_one_warned(
-    tmp_path, monkeypatch, caplog
-):
-    """The error shows the commands, and an upgrade stops no cluster."""
+async def test_each_start_outside_loopback_needs_protection(tmp_path, monkeypatch):
+    """A forgotten variable must not open a server that was closed."""
 
-    async def serve():
-        async with quorum.serve(Counter(), directory=tmp_path, listen="0.0.0.0:0") as counter:
+    async def serve(**protection):
+        settings = {"name": "n1", "members": "n1=0.0.0.0:0", **protection}
+        async with quorum.serve(Counter(), directory=tmp_path, **settings) as counter:
             await counter.do(Counter.add, 1)
 
     monkeypatch.setenv("QUORUM_INSECURE", "0")
-    for _ in range(2):  # the first attempt must not make it an old cluster
+    for protection in ({"secret": NEW}, {"insecure": True}, {"secret": NEW}):
         with pytest.raises(quorum.ConfigError, match=r"quorum secret > site.key.*INSECURE=1"):
             await serve()
-    monkeypatch.setenv("QUORUM_INSECURE", "1")
-    await serve()
-    assert "without a secret" not in caplog.text
-    monkeypatch.delenv("QUORUM_INSECURE")
-    await serve()
-    assert "without a secret" in caplog.text
+        await serve(**protection)
 
 
-async def test_a_server_of_an_open_cluster_is_only_warned_after_losing_its_disk(site, caplog):
-    """Its directory is new, but its cluster is not."""
+async def test_a_server_of_an_open_cluster_must_say_so_after_losing_its_disk(site):
+    """It does not guess that from the answers of the others."""
     everywhere = site.members["n3"].replace("127.0.0.1", "0.0.0.0")
-    with pytest.raises(quorum.ConfigError, match="outside loopback"):
-        await site.start("n3", listen=everywhere)
     await site.found()
     await site.stop("n3")
-    await site.start("n3", disk="empty", listen=everywhere)
+    with pytest.raises(quorum.ConfigError, match="outside loopback"):
+        await site.start("n3", disk="empty", listen=everywhere)
+    await site.start("n3", disk="empty", listen=everywhere, insecure=True)
     await site.wait_whole(site.members)
-    assert "without a secret" in caplog.text
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="its files have no modes")
+@pytest.mark.parametrize(("before", "after"), [(0o644, 0o600), (0o640, 0o640)])
+def test_the_file_of_a_secret_is_private(tmp_path, caplog, before, after):
+    """A group that was chosen keeps its right. A copy that everybody can read gets a warning."""
+    path = tmp_path / "site.key"
+    with path.open("w") as file, redirect_stdout(file):
+        path.chmod(before)
+        main(["secret"])
+    read_secret(None, path, error=ValueError)
+    assert (after, "") == (path.stat().st_mode & 0o777, caplog.text)
+    path.chmod(0o644)
+    read_secret(None, path, error=ValueError)
+    assert f"chmod o-rwx {path}" in caplog.text
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems need a temporary folder")
+def test_a_secret_needs_no_writable_folder(tmp_path, monkeypatch):
+    """`quorum status` must work on a machine whose disk is full."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    assert SecretTls(NEW).client_context()
+
+
+async def test_a_slow_command_is_logged_without_its_arguments(tmp_path, monkeypatch, caplog):
+    """They may be passwords."""
+    monkeypatch.setattr("quorum.trio.applier.SLOW_SECONDS", -1)
+    async with quorum.serve(Lock(), directory=tmp_path) as lock:
+        await lock.do(Lock.acquire, "open-sesame", 10)
+    assert "the state machine took" in caplog.text
+    assert "open-sesame" not in repr([*map(vars, caplog.records)])

@@ -303,7 +303,7 @@ async def test_an_error_names_the_file() -> None:
     await storage.close()
 
 
-async def test_a_torn_write_is_reported() -> None:
+async def test_a_torn_write_is_reported(caplog) -> None:
     """A torn write is dropped, and its size is reported."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
@@ -324,6 +324,8 @@ async def test_a_torn_write_is_reported() -> None:
         await storage.load()
         assert storage.report is not None
         reports.append((storage.report.records, storage.report.dropped_bytes))
+        assert bool(reports[-1][1]) == (f"has cut {reports[-1][1]} bytes" in caplog.text)
+        caplog.clear()
         await storage.close()
 
     assert (1, 0) in reports

@@ -53,7 +53,7 @@ def test_cached_results_are_limited(monkeypatch):
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 2500)
     machine, large = Sessions(Echo()), bytes(1000)
     commands = [command_request(1, number, 1, large) for number in (1, 2, 3)]
-    results = machine.apply(entries_of(1, [open_request(), *commands, *commands], 0))
+    results = machine.apply(entries_of(1, [open_request(1), *commands, *commands], 0))
     assert [large] * 5 == results[1:6]
     assert isinstance(results[6], WithoutResult)
     after_acknowledging = command_request(1, 4, 2, large)
@@ -64,7 +64,11 @@ def test_cached_results_are_limited(monkeypatch):
 def test_all_replicas_cache_the_same_results(monkeypatch, seed):
     """That holds wherever their runs begin, and across snapshots."""
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 2500)
-    random, requests, numbers = Random(seed), [open_request()] * 4, dict.fromkeys((1, 2, 3, 4), 0)
+    random, requests, numbers = (
+        Random(seed),
+        [*map(open_request, (1, 2, 3, 4))],
+        dict.fromkeys((1, 2, 3, 4), 0),
+    )
     for _ in range(60):
         key = random.randint(1, 4)
         numbers[key] += 1

@@ -26,12 +26,13 @@ from quorum import (
 )
 from quorum.batteries import LeaseLost, Leases, Lock, hold
 from quorum.config import tuned
+from quorum.core.events import StateAccepted
 from quorum.health import check
 from quorum.machine.environment import describe_environment
 from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.remote.protocol import pack_error
 from quorum.testing import Cluster
-from quorum.trio.server import simulate_crash
+from quorum.trio.server import loop_of, simulate_crash
 
 TURNS = count()
 
@@ -284,26 +285,73 @@ async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, mo
 
 
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
-async def test_without_a_majority_all_take_the_leaders_state(autojump_clock, names):
-    """Nothing else shows which state is right."""
-    async with running(names=names) as (cluster, leader, _):
-        for number, name in enumerate(names):
-            cluster.machines[name].total = number if len(names) % 2 else number % 2
-        await trio.sleep(6)
+async def test_a_tie_replaces_nothing_until_an_operator_chooses(autojump_clock, names):
+    """Nothing else shows which state is right. The servers answer meanwhile, and are not ready."""
+    async with running(names=names) as (cluster, _, (chosen, *_)):
+        before = {name: at if len(names) % 2 else at % 2 for at, name in enumerate(names)}
+        for name, total in before.items():
+            cluster.machines[name].total = total
+        await trio.sleep(12)
+        assert before == await totals(cluster)
+        for server in cluster.servers.values():
+            assert "quorum accept" in check(server.statistics()).why
 
-        for replica in cluster.replicas.values():
-            assert await replica.is_ready()
-            assert cluster.machines[leader].total == await replica.read(lambda it: it.total)
+        loop_of(cluster.servers[chosen]).inbox.put(StateAccepted())
+        await trio.sleep(12)
+        await expect_whole(cluster, before[chosen])
 
 
-async def test_the_leader_decides_while_the_third_server_is_down(autojump_clock):
-    """The range of entries is still known after the repair."""
-    async with running() as (cluster, _, (victim, absent)):
+async def totals(cluster):
+    return {
+        name: await cluster.replicas[name].read(lambda ledger: ledger.total)
+        for name in cluster.servers
+    }
+
+
+async def expect_whole(cluster, total):
+    assert dict.fromkeys(cluster.members.voters, total) == await totals(cluster)
+    for server in cluster.servers.values():
+        assert "" == check(server.statistics()).why
+
+
+@pytest.mark.parametrize("damaged", ["leader", "follower"])
+async def test_two_of_three_that_differ_report_it_and_the_third_decides(autojump_clock, damaged):
+    """The third server is down at first. The range of entries is still known after the repair."""
+    async with running() as (cluster, leader, (follower, absent)):
+        victim = leader if damaged == "leader" else follower
         await cluster.stop(absent)
-        cluster.machines[victim].total += 1
-        await trio.sleep(8)
-        assert cluster.servers[victim].statistics().last_difference
-        assert 1 == await cluster.replicas[victim].do(Ledger.add)
+        cluster.machines[victim].total += 1000
+        await write(cluster, leader, 8)
+        assert [False, False] == [each.outvoted for each in differences(cluster).values()]
+
+        await cluster.start(absent)
+        await trio.sleep(10)
+        await expect_whole(cluster, 80)
+        assert cluster.servers[victim].statistics().last_difference.outvoted
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_copy_of_the_leaders_state_does_not_decide_a_tie(autojump_clock, restarts):
+    """The third server needs a snapshot, so it knows nothing of the right state."""
+    async with running(tail_entries=0) as (cluster, leader, (right, absent)):
+        await write(cluster, leader, 1)
+        await cluster.stop(absent)
+        cluster.machines[leader].total += 1000
+        await write(cluster, leader, 7)
+        await cluster.servers[leader].take_snapshot()
+        if restarts:
+            await cluster.stop(right)
+            await cluster.stop(leader)
+            await cluster.start(leader)
+        await cluster.start(absent)
+        await trio.sleep(10)
+        assert 0 == cluster.servers[absent].counters().snapshots_received
+
+        if restarts:
+            await cluster.start(right)
+        loop_of(cluster.servers[right]).inbox.put(StateAccepted())
+        await trio.sleep(20)
+        await expect_whole(cluster, 80)
 
 
 async def test_a_server_is_repaired_once_in_a_term(autojump_clock):

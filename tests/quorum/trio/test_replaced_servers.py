@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from quorum import CorruptJournal, JournalStorage, Members
-from quorum.cli.app import main
 
 
 async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tmp_path):
@@ -37,10 +36,10 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
         segment.write_bytes(data)
         before = segment.read_bytes()
 
-        with pytest.raises(CorruptJournal, match=r"quorum replace"):
+        with pytest.raises(CorruptJournal, match=r"move everything out of"):
             await storage("ann").load()
         assert before == segment.read_bytes()
-        assert main(["replace", str(tmp_path / "ann"), "--yes"]) == 0
+        (tmp_path / "ann").rename(tmp_path / "damaged")
         await cluster.start("dan")
         with pytest.raises(ValueError, match="the members are"):
             await leader.replace_member("dan", "ann")

@@ -18,7 +18,7 @@ import cbor2
 
 from quorum.core.messages import Members
 from quorum.errors import SessionExpired, Unavailable
-from quorum.machine.session_requests import Request, parse
+from quorum.machine.session_requests import Request, open_request, parse
 from quorum.net.connection import KEEPALIVE
 from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.remote import protocol
@@ -121,6 +121,8 @@ class Wire:
 
     def _result(self, operation: str, *arguments: Any) -> Any:
         self.world.served[self.host] += 1
+        if operation == "open_session":
+            return self.world.cluster.propose(open_request(self.world.served.total()), [])
         if operation == "propose":
             return self.world.cluster.propose(arguments[0], arguments[-1])
         if operation == "read":

@@ -22,6 +22,7 @@ import cbor2
 from attrs import asdict, define, field
 
 from quorum import Entries, OnDisk, StateMachine, StorageError, UnsupportedFormat
+from quorum.errors import how_to_rejoin
 from quorum_sqlite.pages import (
     DAMAGED,
     ZEROS,
@@ -375,4 +376,4 @@ def _verify(path: Path) -> None:
     for chunk in _chunks_of(path):
         checksum = crc32(chunk, checksum)
     if checksum != _CHECKSUM_OF_INTACT_FILE:
-        raise StorageError(f"{path} is damaged")
+        raise StorageError(f"{path} is damaged. {how_to_rejoin(path.parents[1])}")

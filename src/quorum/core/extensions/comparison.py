@@ -7,8 +7,8 @@ and once in each election timeout. Each follower answers with its own.
 
 Each server judges itself. The *jury* are the servers that answer the leader and are not outvoted.
 
-1. The right state is that of a majority of the voters. If the whole jury has a digest and no state
-   has a majority, it is the leader's.
+1. The right state is that of a majority of the voters. Without one, it is the state that an
+   operator has chosen, or the only one in the jury.
 2. A server with another state is *outvoted*. It answers nothing (see `outvoted`), also after a
    restart. It still votes and stores entries, so the cluster tolerates as many failures as before.
 3. It takes the leader's state once both have the same code (see `repair`), and answers again when a
@@ -16,6 +16,12 @@ Each server judges itself. The *jury* are the servers that answer the leader and
 4. After a start or a repair, a server asks for a comparison, which the leader orders with an entry.
    It is not ready before, so a rollout that waits for readiness stops at the first difference.
 5. An outvoted leader hands over to the jury. If that has no voter, an operator must choose a state.
+6. Any other difference is a *tie*, which replaces nothing. The tied servers go on answering, but
+   are not ready, and send no snapshot, because a copy would count as a second vote. The tie lasts,
+   also through restarts, until a majority agrees or an operator chooses.
+
+A rollout that does not wait for readiness gives the code of an outvoted server to further ones.
+The majority has already decided against that code, so these servers cause no tie.
 """
 
 from __future__ import annotations
@@ -25,10 +31,10 @@ from typing import Final
 from quorum.core import majority
 from quorum.core.effects import Report
 from quorum.core.events import Digested
-from quorum.core.extensions import repair
+from quorum.core.extensions import repair, schemas
 from quorum.core.messages import DIGESTS_MAX, Digest, Digests, Index, Kind, NodeId, ServerDigests
 from quorum.core.state import Difference, State, Transfer
-from quorum.errors import CHOOSE_A_STATE
+from quorum.errors import CHOOSE_A_STATE, END_A_TIE
 
 OWN_DIGESTS_MAX: Final = 1024
 """The number of its own digests that a server keeps, because the digests of other servers for the
@@ -43,8 +49,8 @@ HAND_OVER_TIMEOUTS: Final = 4
 COMPARE: Final = b"compare"
 """The payload of a no-op entry after which all servers take a digest."""
 
-VERDICTS: Final = ("state_differs", "state_agrees", "state_accepted")
-"""The events of the reports with which a server becomes outvoted, or ceases to be."""
+VERDICTS: Final = ("state_differs", "state_tied", "state_agrees", "state_accepted")
+"""The events of the reports with which a server becomes outvoted or tied, or ceases to be."""
 
 NO_TAG: Final = 0
 """The tag of a transfer that no caller has requested."""
@@ -56,7 +62,8 @@ def start(state: State, code: int, difference: Difference | None) -> None:
     comparison.code, comparison.is_required = code, bool(code)
     if difference is not None and state.log.members.voters != (state.id,):
         comparison.difference, comparison.decided = difference, difference.last
-        state.outvoted = comparison.has_restarted = True
+        state.outvoted = comparison.has_restarted = difference.outvoted
+        comparison.is_tied = not difference.outvoted
 
 
 def on_digested(state: State, event: Digested) -> None:
@@ -82,14 +89,19 @@ def exchange_if_due(state: State) -> None:
     }
     ours = _own_row(state)
     rows = (*([] if state.outvoted else [ours]), *comparison.others.values())
+    codes = [_outvoted_code(state), *(peer.outvoted_code for peer in state.peers.values())]
+    comparison.outvoted_code = max(codes)
+    message = Digests(
+        state.term, rows, outvoted_code=max(codes), schemas=schemas.for_followers(state)
+    )
     for name in state.peers:
-        state.send(name, Digests(state.term, rows))
+        state.send(name, message)
     _order_comparison(state, ours.wanted)
     if state.outvoted:
         _hand_over(state)
     elif (
         comparison.own
-        and state.peers
+        and (state.peers or comparison.is_tied)
         and not any(map(state.log.members.is_voter, comparison.others))
     ):
         _compare_states(state, max(comparison.own), {})  # we are the whole jury
@@ -100,12 +112,20 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
     comparison = state.comparison
     rows = {row.server: row for row in message.rows if row.server != state.id}
     if sender == state.leader:
-        comparison.others = rows
-        has_no_say = state.outvoted or state.needs_state
-        state.send(sender, Digests(state.term, (_own_row(state),), has_no_say))
+        comparison.others, comparison.outvoted_code = rows, message.outvoted_code
+        answer = Digests(
+            state.term,
+            (_own_row(state),),
+            outvoted=state.outvoted or state.needs_state,
+            outvoted_code=_outvoted_code(state),
+            schemas=schemas.on_leader_schemas(state, message.schemas),
+        )
+        state.send(sender, answer)
         if state.outvoted:
             repair.ask_if_due(state, rows.get(sender))
     elif sender in state.peers and sender in rows:
+        state.peers[sender].outvoted_code = message.outvoted_code
+        schemas.on_follower_schemas(state, message.schemas)
         _on_follower_row(state, rows[sender], is_outvoted=message.outvoted)
     else:
         return
@@ -120,7 +140,8 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
 
 def on_state_accepted(state: State) -> None:
     """Join the jury again, because an operator has chosen our state."""
-    if state.outvoted:
+    if state.outvoted or state.comparison.is_tied:
+        state.comparison.is_chosen = True
         _rejoin_jury(state, max(state.comparison.own, default=0))
         state.out.append(
             Report("state_accepted", "goes on with its state, as an operator has chosen")
@@ -162,8 +183,14 @@ def _own_row(state: State) -> ServerDigests:
         wanted = state.catch_up_goal + 1
     if state.outvoted and comparison.repaired_at:
         wanted = comparison.repaired_at + 1
-    digests = tuple(comparison.own.values())[1 - DIGESTS_MAX :]  # the wire needs one place
-    return ServerDigests(state.id, comparison.environment, digests, comparison.code, wanted)
+    digests = tuple(comparison.own.values())[-DIGESTS_MAX:]
+    return ServerDigests(
+        state.id, comparison.environment, digests, comparison.code, wanted, comparison.is_chosen
+    )
+
+
+def _outvoted_code(state: State) -> int:
+    return state.comparison.code if state.outvoted else 0
 
 
 def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
@@ -182,30 +209,67 @@ def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
 
 
 def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -> None:
-    ours = state.comparison.own[index]
+    comparison = state.comparison
+    if state.needs_state and not state.outvoted:
+        return  # the state of our digests was discarded
+    ours = comparison.own[index]
     states = {name: digest.state for name, digest in digests.items()}
     if not state.outvoted:
         states[state.id] = ours.state
-    if (right := _right_state(state, states, ours.format)) is None:
+    candidates = _right_states(state, states, ours.format)
+    if not candidates:
         return
-    state.comparison.decided = index
-    if right == ours.state:
-        _agree(state, index, sorted(name for name in states if states[name] != right))
+    comparison.decided = index
+    if len(candidates) > 1:
+        _tie(state, index, sorted(name for name in states if states[name] != ours.state))
+    elif ours.state in candidates:
+        _agree(state, index, sorted(name for name in states if states[name] != ours.state))
     elif not state.outvoted:
-        _differ(state, index, sorted(name for name in states if states[name] == right))
+        _differ(state, index, sorted(name for name in states if states[name] in candidates))
+    if _state_of_majority(state, states):
+        comparison.is_chosen = False
 
 
-def _right_state(state: State, states: dict[NodeId, bytes], encoding: int) -> bytes | None:
-    """Return the right one of the jury's states; None while a missing digest could change that."""
-    members = state.log.members
-    for candidate in states.values():
-        if majority.won(members, {name: each == candidate for name, each in states.items()}):
-            return candidate
-    for name, row in state.comparison.others.items():
+def _right_states(state: State, states: dict[NodeId, bytes], encoding: int) -> set[bytes]:
+    """Return the right one of the jury's states; several in a tie; none if it is too early."""
+    comparison, members = state.comparison, state.log.members
+    if right := _state_of_majority(state, states):
+        return {right}
+    rows = comparison.others | {state.id: _own_row(state)}
+    if chosen := {each for name, each in states.items() if rows[name].is_chosen}:
+        return chosen
+    for name, row in comparison.others.items():
         is_comparable = not row.digests or row.digests[-1].format == encoding
         if members.is_voter(name) and is_comparable and name not in states:
-            return None
-    return states.get(state.leader or "")
+            return set()  # the missing digest may make a majority
+    if comparison.is_tied or state.leader not in states:
+        return set()  # a tie does not end because one side has gone
+    trusted = [name for name in states if rows[name].code != comparison.outvoted_code]
+    if not (comparison.outvoted_code and any(map(members.is_voter, trusted))):
+        trusted = list(states)
+    return {states[name] for name in trusted}
+
+
+def _state_of_majority(state: State, states: dict[NodeId, bytes]) -> bytes | None:
+    for candidate in states.values():
+        votes = {name: each == candidate for name, each in states.items()}
+        if majority.won(state.log.members, votes):
+            return candidate
+    return None
+
+
+def _tie(state: State, index: Index, others: list[NodeId]) -> None:
+    comparison = state.comparison
+    if not (state.outvoted or comparison.is_tied):
+        comparison.difference = Difference(*_suspects(state, index), tuple(others), outvoted=False)
+        comparison.is_tied, comparison.is_chosen = True, False
+        text = f"reports that {comparison.difference}. {END_A_TIE}"
+        state.out.append(Report("state_tied", text))
+
+
+def _suspects(state: State, index: Index) -> tuple[Index, Index]:
+    """Return the first and the last entry that a difference at `index` puts in doubt."""
+    return min(state.comparison.last_agreed + 1, index), max(index, state.applying)
 
 
 def _agree(state: State, index: Index, others: list[NodeId]) -> None:
@@ -214,7 +278,7 @@ def _agree(state: State, index: Index, others: list[NodeId]) -> None:
     comparison.agreed = index
     if 0 < state.catch_up_goal <= index:  # so the commands that we had missed are included
         comparison.is_required = False
-    if state.outvoted:
+    if state.outvoted or comparison.is_tied:
         _rejoin_jury(state, index)
         text = f"has the right state again, at entry {index}"
         state.out.append(Report("state_agrees", text, warning=False))
@@ -226,14 +290,16 @@ def _agree(state: State, index: Index, others: list[NodeId]) -> None:
 def _rejoin_jury(state: State, index: Index) -> None:
     """Answer again. Forget our digests before this index, which must not outvote another server."""
     comparison = state.comparison
-    state.outvoted = state.needs_state = False
+    if state.outvoted:
+        state.needs_state = False
+    state.outvoted = comparison.is_tied = False
     comparison.own = {at: digest for at, digest in comparison.own.items() if at >= index}
 
 
 def _differ(state: State, index: Index, others: list[NodeId]) -> None:
     comparison = state.comparison
-    first, last = min(comparison.last_agreed + 1, index), max(index, state.applying)
-    comparison.difference, state.outvoted = Difference(first, last, tuple(others)), True
+    comparison.difference = Difference(*_suspects(state, index), tuple(others))
+    state.outvoted, comparison.is_tied, comparison.is_chosen = True, False, False
     comparison.is_backed_up = comparison.has_restarted = False
     text = (
         f"reports that {comparison.difference}. Its answers for these entries may have been wrong. "

@@ -24,18 +24,25 @@ def withhold(state: State) -> None:
     """At the end of an outvoted server's step: answer no read, and send no snapshot.
 
     New reads are refused on arrival, so this concerns the reads that began before the server was
-    outvoted. A snapshot would copy the wrong state to a follower, which therefore has to wait for
-    the next leader.
+    outvoted.
     """
+    withhold_snapshots(state)
     effects, state.out = state.out, []
     for effect in effects:
-        match effect:
-            case Answer(tag):
-                state.refuse(tag, Refusal.DIFFERS)
-            case SendSnapshot(to=peer, mark=mark):
-                snapshots.on_snapshot_sent(state, SnapshotSent(peer, mark, ok=False))
-            case _:
-                state.out.append(effect)
+        if isinstance(effect, Answer):
+            state.refuse(effect.tag, Refusal.DIFFERS)
+        else:
+            state.out.append(effect)
     while state.waiting_reads:
         for tag in state.waiting_reads.popleft()[1]:
             state.refuse(tag, Refusal.DIFFERS)
+
+
+def withhold_snapshots(state: State) -> None:
+    """Copy no state that is wrong, or may be so in a tie. The follower has to wait."""
+    effects, state.out = state.out, []
+    for effect in effects:
+        if isinstance(effect, SendSnapshot):
+            snapshots.on_snapshot_sent(state, SnapshotSent(effect.to, effect.mark, ok=False))
+        else:
+            state.out.append(effect)

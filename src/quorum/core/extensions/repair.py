@@ -1,9 +1,10 @@
 """Gives the leader's state to a follower that has the log, but cannot compute the state from it.
 
-That happens when commands were edited after a crash (`quorum.trio.replay_check`). Such a follower
-still votes and stores entries, but it applies nothing and does not campaign. Its replies say that
-its machine understands `NO_VERSION`. The leader then takes a snapshot and sends it. Unlike a
-follower in Figure 13, this one restores the snapshot although its log has the same entries.
+That happens when commands were edited after a crash (`quorum.trio.replay_check`), or when the log
+has a call that the follower's release lacks. Such a follower still votes and stores entries, but it
+applies nothing and does not campaign. Its replies say that its machine understands `NO_VERSION`.
+The leader then takes a snapshot and sends it. Unlike a follower in Figure 13, this one restores the
+snapshot although its log has the same entries.
 
 An outvoted follower (see `comparison`) asks in the same way. It keeps its state until the snapshot
 arrives, so it can withdraw the request.
@@ -11,15 +12,18 @@ arrives, so it can withdraw the request.
 
 from __future__ import annotations
 
-from quorum.core.effects import Restore, SendSnapshot, Trim
+from quorum.core.effects import Restore, Role, SendSnapshot, Trim
 from quorum.core.messages import NodeId, ServerDigests, SnapshotMark
 from quorum.core.progress import Progress
+from quorum.core.roles import become_follower
 from quorum.core.state import State
 
 
 def on_state_discarded(state: State) -> None:
-    """On a follower: apply nothing more until a snapshot arrives that is at least as new."""
+    """Apply nothing more, and do not lead, until a snapshot arrives that is at least as new."""
     state.needs_state, state.applied = True, 0
+    if state.role is not Role.FOLLOWER:
+        become_follower(state, state.term, None, "it needs the state of another server")
 
 
 def ask_if_due(state: State, leader: ServerDigests | None) -> None:

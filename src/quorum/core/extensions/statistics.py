@@ -130,7 +130,9 @@ def statistics_of(state: State) -> Statistics:
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
         compared=state.comparison.agreed,
-        difference=state.comparison.difference if state.outvoted else None,
+        difference=state.comparison.difference
+        if state.outvoted or state.comparison.is_tied
+        else None,
         last_difference=state.comparison.difference,
         awaits_agreement=state.comparison.is_required,
         needs_state=state.needs_state,

@@ -38,8 +38,19 @@ def test_the_range_begins_after_the_last_agreement(make_group):
 def test_an_outvoted_server_has_no_say(make_group):
     """Two servers with the same edit cannot outvote the leader, one after the other."""
     group = elected(make_group, "abc")
+    for node, code in zip(group.nodes.values(), (1, 2, 2), strict=True):
+        node._state.comparison.code = code
     compare(group, 10, "xxy")
+    group.pass_time(2 * group.config.election_timeout)
     assert ["b", "c"] == list(compare(group, 20, "xyy"))
+
+
+def test_the_leader_wins_no_tie_beside_an_outvoted_server(make_group):
+    """All run the same code, so nothing shows which of the two is right."""
+    group = elected(make_group, "abc")
+    compare(group, 10, "xxy")
+    found = compare(group, 20, "zxy")
+    assert [False, False, True] == [each.outvoted for each in found.values()]
 
 
 def test_only_digests_of_one_index_and_format_are_compared(make_group):

@@ -28,7 +28,7 @@ class Configured:
     def __init__(self, agent: catalog.Agent, settings: Settings) -> None:
         self._agent = agent
         self._access = agent.node.part(AccessControl)
-        self._settings = settings
+        self._settings, self._secret = settings, settings.config.read_secret()
         self._pending = {service.id: "" for service in settings.services}
         """The last error of each service that is not registered yet."""
         self._turn = trio.Lock()
@@ -72,11 +72,13 @@ class Configured:
         """Apply new settings; return a line for each change, and for those that need a restart.
 
         Raises:
-            ConfigError: the TLS files cannot be used; nothing was changed.
+            ConfigError: the TLS files or the secret cannot be used; nothing was changed.
 
         """
         async with self._turn:
             old, lines = self._settings, []
+            if new.config.read_secret() != self._secret:
+                lines.append("needs a restart: the changed secret")
             if expires := self._agent.renew_certificates():
                 lines.append(f"the certificate is valid until {expires:%Y-%m-%d %H:%M:%S} UTC")
             if new.log_level != old.log_level:

@@ -1,0 +1,120 @@
+"""A release whose new command is in use goes back, for a class and for a feature."""
+
+import pytest
+import trio
+
+from quorum import QuorumError
+from tests.compatibility.edited_servers import Servers
+from tests.compatibility.test_edits import BASE, PORT, both, check, row, write
+
+OLD, NEW = BASE, BASE._replace(add="store")
+"""Neither has the command with which the other one writes."""
+
+pytestmark = both
+
+
+@pytest.fixture
+async def servers(nursery, autojump_clock, kind):
+    return Servers(nursery, kind, "abc")
+
+
+async def restart(servers, release, name):
+    await servers.stop(name)
+    await servers.start(release, name)
+
+
+async def test_a_call_that_a_member_lacks_is_refused(servers):
+    """That holds at each server, also while the member is down, and ends with the rollback."""
+    await servers.start(NEW, "abc")
+    await write(servers, "a", NEW, "first", {})
+    await trio.sleep(1)
+    await restart(servers, OLD, "a")
+    for name in "bc":
+        with pytest.raises(ValueError, match="a runs a release without the command 'store'"):
+            await write(servers, name, NEW, "refused", {})
+    await servers.stop("a")
+    await trio.sleep(5)
+    with pytest.raises(ValueError, match="a runs a release without"):
+        await write(servers, "b", NEW, "refused", {})
+    await servers.start(OLD, "a")
+
+    for name in "bc":
+        await restart(servers, OLD, name)
+    await write(servers, "a", OLD, "second", {})
+    for name in "abc":
+        await check(servers, name, ["first", "second"], {})
+
+
+async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(servers):
+    """Calls that leave the new field at its default go on."""
+    new = row(port=PORT, gpu=(str, ""))
+    await servers.start(new, "abc")
+    await restart(servers, OLD, "a")
+    await write(servers, "b", new, "first", {})
+    with pytest.raises(ValueError, match=r"cannot read `one\.gpu`"):
+        await write(servers, "b", new, "refused", {"gpu": "large"})
+
+    await restart(servers, new, "a")
+    await write(servers, "b", new, "second", {"gpu": "large"})
+    await check(servers, "a", ["first", "second"], {})
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(servers, end):
+    """The calls are from before its end, and from the time in which it was down."""
+    await servers.start(NEW, "abc")
+    await write(servers, "b", NEW, "first", {})
+    await trio.sleep(1)
+    await getattr(servers, end)("a")
+    await trio.sleep(3)
+    await write(servers, "b", NEW, "second", {})
+    await servers.start(OLD, "a")
+    await check(servers, "a", ["first", "second"], {})
+
+    await servers.kill("a")
+    await servers.start(OLD, "a")
+    await check(servers, "a", ["first", "second"], {})
+
+
+async def test_a_leader_that_meets_such_a_call_steps_down(servers):
+    """The call was encoded before the rollback, so it was not refused."""
+    await servers.start(NEW, "abc")
+    late = servers.running["b"].encode(NEW.row(name="late"))
+    await restart(servers, OLD, "a")
+    leader = await servers.running["b"].server.wait_leader()
+    await servers.running[leader].server.transfer_leadership("a")
+    with pytest.raises(QuorumError):
+        await servers.running["a"].server.propose(late)
+    await trio.sleep(5)
+    for name in "abc":
+        await check(servers, name, ["late"], {})
+
+
+async def test_without_a_server_that_has_the_call_all_stop_with_their_data(servers):
+    """They were killed, and went back together."""
+    await servers.start(NEW, "abc")
+    await write(servers, "b", NEW, "first", {})
+    await trio.sleep(1)
+    for name in "abc":
+        await servers.kill(name)
+    await servers.start(OLD, "abc")
+    await trio.sleep(60)
+    assert not servers.running
+    assert "run the release that has it once" in servers.refusal
+
+    await servers.start(NEW, "abc")
+    await check(servers, "a", ["first"], {})
+
+
+async def test_a_state_that_it_would_lose_stops_the_server(servers):
+    """The newer release starts again."""
+    new = row(port=PORT, gpu=(str, ""))
+    await servers.start(new, "abc")
+    await servers.stop("a")
+    await trio.sleep(3)
+    await write(servers, "b", new, "first", {"gpu": "large"})
+    await servers.start(OLD, "a")
+    assert "which this release would lose" in servers.refusal
+
+    await servers.start(new, "a")
+    await check(servers, "a", ["first"], {"gpu": "large"})
