@@ -19,6 +19,7 @@ import truststore
 
 import catalog
 import quorum
+from catalog.config.agent import DEFAULT_CLUSTER
 from catalog.rpc import frames
 from quorum.batteries import Counter
 from quorum.bench.cluster import free_ports
@@ -30,12 +31,12 @@ from quorumkit.addresses import parse_address
 from quorumkit.secret import new_secret
 from quorumkit.tls_contexts import PrivateContext
 
-SECRET = new_secret()
+SECRET, CLUSTER = new_secret(), DEFAULT_CLUSTER
 SERVER, CLIENT = ("ann", "eve", "server.dc1.catalog"), ("eve", "web", "user.dc1.catalog")
 """The names in certificates. The server is ann, and each caller says that it is eve."""
 
 GREETINGS = {
-    "raft": (MAGIC, frame(encode_hello(Hello("dc1", "eve")))),
+    "raft": (MAGIC, frame(encode_hello(Hello(CLUSTER, "eve")))),
     "client": (PREFIX + MAGIC, protocol.pack(0, "hello", *protocol.VERSIONS)),
     "agent": (frames.MAGIC, frames.encode(frames.Hello(frames.VERSIONS, "", ""))),
 }
@@ -112,7 +113,7 @@ def address():
 def open_class(address, directory, files=None):
     tls, secret = (quorum.Tls(*files, clients="web"), None) if files else (None, SECRET)  # type: ignore[misc]
     settings = {"name": "ann", "members": {"ann": address}, "directory": directory}
-    return quorum.serve(Counter(), cluster="dc1", tls=tls, secret=secret, **settings)
+    return quorum.serve(Counter(), cluster=CLUSTER, tls=tls, secret=secret, **settings)
 
 
 def open_registry(address, directory, files=None):
