@@ -94,6 +94,10 @@ BARRIER_SECONDS_MAX: Final = 15.0
 SLOW_ANSWERS_MAX: Final = 8
 """How many answers of slow queries are kept (see `SLOW_SECONDS`)."""
 
+CROWD_MIN: Final = 100
+GREETING_SECONDS: Final = 0.1
+"""A server with at least so many clients gives them the same greeting for so long."""
+
 
 def accept_clients(
     server: Server | Facade[Any, Server], links: Link, machine: Replicated[Any] | None = None
@@ -119,7 +123,10 @@ class Service:
         """None if the server has no replicated object."""
         self._gate = Gate(server, watches.runner.machine if watches else None)
         self._watchers = WaitingRoom()
-        self._next_barrier = -inf
+        self._watch_duty = trio.Lock()
+        """Held by the one client's task that looks after the watches of all clients."""
+        self._next_barrier = self._greeting_expires = -inf
+        self._greeting: list[Any] = []
         self._clients = self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
@@ -145,7 +152,8 @@ class Service:
                 if names is not None:
                     await self._check_member(connection, names)
                 nursery.start_soon(self._receive, connection, nursery, trio.lowlevel.ParkingLot())
-                await self._keep_watches_current(nursery)
+                async with self._watch_duty:
+                    await self._keep_watches_current(nursery)
         finally:
             self._clients -= 1
             self._end_backup(connection)
@@ -225,12 +233,7 @@ class Service:
         match request:
             case ["hello", int(oldest), int(newest), *_]:
                 protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
-                leader = None if self._why_behind() else server.leader
-                has_room = self._clients <= client_port.CLIENTS_MAX // 2
-                now = server.statistics()
-                not_saved = self._gate.censor(now.why_not_saved)
-                status = self._release, check(now).why, self._unconnected(), not_saved
-                return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
+                return self._greet()
             case ["open_session", *shown]:
                 await self._gate.check_session(self._command(shown[0]) if shown else None)
                 return await server.propose(open_request(new_session_id()))
@@ -280,6 +283,21 @@ class Service:
         await trio.lowlevel.checkpoint()  # lets a watch begin that has arrived at the same time
         if scope := self._watch_scopes.get((connection, number)):
             scope.cancel()
+
+    def _greet(self) -> list[Any]:
+        """Return the reply to `hello`, which each client repeats every two seconds."""
+        if self._clients < CROWD_MIN or trio.current_time() >= self._greeting_expires:
+            self._greeting = self._new_greeting()
+            self._greeting_expires = trio.current_time() + GREETING_SECONDS
+        return self._greeting
+
+    def _new_greeting(self) -> list[Any]:
+        server, now = self._server, self._server.statistics()
+        leader = None if self._why_behind() else server.leader
+        has_room = self._clients <= client_port.CLIENTS_MAX // 2
+        not_saved = self._gate.censor(now.why_not_saved)
+        status = self._release, check(now).why, self._unconnected(), not_saved
+        return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
 
     def _unconnected(self) -> list[str]:
         links = self._links
@@ -467,7 +485,8 @@ class Service:
         """Return why this server cannot show new entries; an empty text if it can."""
         statistics = self._server.statistics()
         is_behind = statistics.leader is None or statistics.removed or statistics.stalled
-        return check(statistics).why if is_behind or statistics.difference else ""
+        is_outvoted = statistics.difference is not None and statistics.difference.outvoted
+        return check(statistics).why if is_behind or is_outvoted else ""
 
     def _query(self, call: bytes) -> Query:
         """Decode a client's query."""

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 CHECK_SECONDS: Final = 0.5
 """Seconds between two calls of `ClientConnection.check`."""
 
-KEEPALIVE_CHECKS: Final = 2
-"""Checks without any output after which a keepalive is sent."""
+KEEPALIVE_CHECKS: Final = 4
+"""Checks without any output after which a keepalive is sent, if `hello` is still unanswered."""
 
 HELLO_CHECKS: Final = 4
 """Checks after which `hello` is repeated, to follow the members and the leader."""
