@@ -8,9 +8,9 @@ so they cannot crowd out servers. `quorum.remote` defines the frames.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from logging import DEBUG, WARNING
+from math import inf
 from operator import attrgetter
 from typing import Any, TypeAlias
 
@@ -45,6 +45,9 @@ handshakes, the other servers and the application. So the journal can always ope
 CLIENT_SILENT_CHECKS_MAX = 30
 """A client may be silent for longer than a server, because its application may be computing."""
 
+CHECKS_AT_ONCE = 50
+"""Other tasks may run after so many connections have got their keepalives."""
+
 BODY_BYTES_MAX = 16 << 20
 """The size limit of a request or a reply."""
 
@@ -68,8 +71,9 @@ class ClientPort:
         self._server, self._tls = server, tls
         self.handshakes = Handshakes()
         """Those of all callers at this port, including other servers."""
-        self._clients = 0
         self._connections: set[Connection] = set()
+        self._unchecked: list[Connection] = []
+        self._check_duty, self._next_check = trio.Lock(), -inf
         self._refusals = Outage()
         self._growth = 0
         """Bytes that were added to buffers since they were last measured."""
@@ -113,15 +117,33 @@ class ClientPort:
                 if isinstance(self._tls, Tls):
                     present = certificate_names(stream)
                     names = present if set(self._tls.clients).isdisjoint(present) else None
-        async with keep_alive(stream, self._limit_buffers) as connection:
-            _make_room_for(self._clients + 1)
-            self._clients += 1
+        _make_room_for(len(self._connections) + 1)
+        async with background_tasks() as nursery:
+            reader = FrameReader(limit=BODY_BYTES_MAX)
+            connection = Connection(stream, reader, nursery, buffers_grew=self._limit_buffers)
             self._connections.add(connection)
+            nursery.start_soon(self._check_connections)
             try:
-                await serve(connection, names)
+                with connection.scope:
+                    await serve(connection, names)
             finally:
-                self._clients -= 1
                 self._connections.discard(connection)
+
+    async def _check_connections(self) -> None:
+        """Send keepalives, and hang up on silent clients.
+
+        Thousands of timers would be costly, so the oldest connection's task does this for all.
+        """
+        async with self._check_duty:
+            while True:
+                if not self._unchecked:
+                    await trio.sleep_until(self._next_check)
+                    self._next_check = trio.current_time() + CHECK_SECONDS
+                    self._unchecked = list(self._connections)
+                for connection in self._connections.intersection(self._unchecked[:CHECKS_AT_ONCE]):
+                    connection.check(CLIENT_SILENT_CHECKS_MAX)
+                del self._unchecked[:CHECKS_AT_ONCE]
+                await trio.lowlevel.checkpoint()
 
     def _limit_buffers(self, growth: int) -> None:
         """Close the connections with the largest buffers while all of them hold too much."""
@@ -162,26 +184,3 @@ async def _refuse_tls(raw: trio.abc.Stream) -> None:
     if isinstance(raw, trio.SocketStream) and await begins_with_tls(raw):
         await raw.receive_some()  # closing with unread data would reset the connection
         raise ProtocolError(NO_TLS_HERE)
-
-
-@asynccontextmanager
-async def keep_alive(
-    stream: Stream, buffers_grew: Callable[[int], None] = lambda _: None
-) -> AsyncIterator[Connection]:
-    """Exchange keepalives during the block; raise ConnectionError if the other end is silent."""
-
-    async def check() -> None:
-        while True:
-            await trio.sleep(CHECK_SECONDS)
-            connection.check(CLIENT_SILENT_CHECKS_MAX)
-
-    async with background_tasks() as nursery:
-        connection = Connection(
-            stream, FrameReader(limit=BODY_BYTES_MAX), nursery, buffers_grew=buffers_grew
-        )
-        nursery.start_soon(check)
-        with connection.scope:
-            yield connection
-        if connection.scope.cancelled_caught:
-            seconds = CHECK_SECONDS * CLIENT_SILENT_CHECKS_MAX
-            raise ConnectionError(f"no data has come for {seconds:g} s")

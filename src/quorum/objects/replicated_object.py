@@ -198,10 +198,8 @@ class Replicated(StateMachine, Generic[S]):
         While `schema` is None, the caller must first make sure that this replica is up to date.
         Otherwise the cluster may already have recorded a schema that this replica does not know.
         """
-        call = self._encode_plain(
-            command.name_at(path), command, command.plain_arguments(args, kwargs)
-        )
-        return with_credential(caller, call)
+        name, plain = command.name_at(path), command.plain_arguments(args, kwargs)
+        return with_credential(caller, self._encode_plain(name, command, plain))
 
     def _encode_plain(self, name: str, command: CommandMethod, plain: dict[str, Any]) -> bytes:
         schema = self.schema  # read it once, because the machine's thread may replace it

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
 
 import pytest
 import trio
 
 import quorum
-from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
+from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
+from quorum.bench.cluster import free_ports
 from quorum.calls import batches
 from quorum.net import connection
 from quorum.net.framing import MAGIC, PREFIX
 from quorum.remote import answers, protocol
 from quorum.remote.core import client as client_core
 from quorumkit.addresses import parse_address
+from quorumkit.system import allow_open_files
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.remote.test_client import App, Servers, current_connection
 
@@ -123,3 +128,56 @@ async def test_a_client_can_hold_a_lock(secure):
     async with hold(lock):
         assert not await lock.read(Lock.is_free)
     assert await lock.read(Lock.is_free)
+
+
+SERVER_WITH_FEW_FILES = """
+import resource, sys
+from quorum import batteries, blocking
+from quorum.net import client_port
+client_port.CLIENT_SILENT_CHECKS_MAX = 600  # the test's callers send no keepalives
+resource.setrlimit(resource.RLIMIT_NOFILE, (1024, int(sys.argv[3])))
+with blocking.serve(batteries.Counter(), directory=sys.argv[1], listen=sys.argv[2]):
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("hard_limit", "expected"), [(1024, 512), (4096, 2048)])
+def test_a_server_takes_as_many_clients_as_it_has_files_for(tmp_path, hard_limit, expected):
+    """It raises the usual soft limit by itself, and still serves when it is full."""
+    pytest.importorskip("resource")
+    if allow_open_files(4096) < 4096:
+        pytest.skip("this process may not open so many files")
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    line = [sys.executable, "-c", SERVER_WITH_FEW_FILES, tmp_path, address, str(hard_limit)]
+
+    def is_greeted():
+        caller = stack.enter_context(socket.create_connection(parse_address(address), timeout=60))
+        caller.sendall(PREFIX + MAGIC + protocol.pack(0, "hello", *protocol.VERSIONS))
+        with suppress(ConnectionResetError):
+            return bool(caller.recv(4096))
+        return False
+
+    with ExitStack() as stack:
+        stack.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE))
+        client = stack.enter_context(quorum.blocking.connect(address, timeout=60))
+        client.do(Counter.add)
+        assert 1 + sum(is_greeted() for _ in range(expected + 5)) == expected
+        assert client.do(Counter.add) == 2
+
+
+async def test_the_checks_go_on_when_the_oldest_client_leaves(servers, monkeypatch):
+    """The others still get keepalives, and are closed when they have been silent for too long."""
+    monkeypatch.setattr(client_port, "CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(client_port, "CHECKS_AT_ONCE", 1)
+    await servers.start("a")
+    callers = [await trio.open_tcp_stream(*parse_address(servers.at["a"])) for _ in range(3)]
+    for caller in callers:
+        await caller.send_all(PREFIX + MAGIC + connection.KEEPALIVE)
+        assert (await caller.receive_some()).startswith(connection.KEEPALIVE)
+    await callers[0].aclose()
+    with trio.fail_after(30):
+        for caller in callers[1:]:
+            async with caller:
+                while await caller.receive_some():
+                    pass
