@@ -14,7 +14,7 @@ import quorum
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.bench.cluster import free_ports
 from quorum.calls import batches
-from quorum.net import connection
+from quorum.net import client_port, connection
 from quorum.net.framing import MAGIC, PREFIX
 from quorum.remote import answers, protocol
 from quorum.remote.core import client as client_core
