@@ -46,14 +46,14 @@ def columns_trust_every_class(patch):
 @broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
 def columns_lose_other_attributes(patch):
     """A snapshot drops an attribute that is no field."""
-    patch.setattr("quorum.objects.columns.are_only_parts", lambda *_: True)
+    patch.setattr("quorum.objects.layouts.are_only_parts", lambda *_: True)
 
 
 @broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
 def columns_accept_subclasses(patch):
     """A snapshot turns an object of a subclass into one of its base class."""
     patch.setattr(
-        "quorum.objects.columns._are_all",
+        "quorum.objects.layouts._are_all",
         lambda kind, values: all(isinstance(one, kind) for one in values),
     )
 

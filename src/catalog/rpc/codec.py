@@ -26,9 +26,10 @@ from catalog.rpc.converters import StrictConverter, is_ours, is_plain_class
 from catalog.rpc.unchecked import from_columns, structure_hook
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
-from quorum.objects.columns import Columns, Make
+from quorum.objects.columns import Columns, StoreColumns
 from quorum.objects.conversion import Form
 from quorum.objects.interruptible import Interruptible
+from quorum.objects.layouts import Make
 from quorum.objects.object_graph import DEPTH_MAX, difference, field_names
 from quorum.objects.records import field_hints
 from quorum.objects.schema import Schema
@@ -96,10 +97,10 @@ def schema_of(kind: Any) -> Schema:
 def columns_for(kind: Any, *, is_immutable: bool) -> Columns:
     """Return the conversions of a type to and from columns, for values that were verified."""
     converter = _converter(validate=False)
-    return _UncheckedColumns(kind, converter, verify=False, is_immutable=is_immutable)
+    return _UncheckedColumns(kind, converter, is_immutable=is_immutable)
 
 
-class _UncheckedColumns(Columns):
+class _UncheckedColumns(StoreColumns):
     def maker(self, annotation: Any) -> Make:
         is_unchecked = is_plain_class(annotation)
         return partial(from_columns, annotation) if is_unchecked else super().maker(annotation)

@@ -25,7 +25,7 @@ from catalog.store.table import RowsHead, Table
 from catalog.store.versions import active_of, describe, packed, unsupported
 from quorum.errors import MachineTooOld
 from quorum.objects.active_schema import ActiveSchema, Schemas, needed_by_data, stored_key
-from quorum.objects.columns import column_of, plain_of
+from quorum.objects.column_format import column_of, plain_of
 from quorum.objects.pydantic_models import values_only
 from quorum.objects.translation import Untranslatable
 from quorumkit.versions import check_header
@@ -78,7 +78,7 @@ class _InColumns(Format):
         self._columns = columns_for(kind, is_immutable=is_immutable(kind))
 
     def unstructure(self, value: Any) -> Any:
-        return self._columns.pack(value)
+        return self._columns.pack(value, verify=False)
 
     def structure(self, plain: Any, *, validate: bool) -> Any:  # noqa: ARG002 - it was accepted
         return self._columns.unpack(plain)

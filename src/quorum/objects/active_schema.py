@@ -24,6 +24,7 @@ from typing import Any, Final, TypeAlias
 import cbor2
 
 from quorum.errors import MachineTooOld
+from quorum.objects.column_format import Column
 from quorum.objects.schema import Schema
 from quorum.objects.translation import Purpose, Translator, Untranslatable
 
@@ -175,6 +176,23 @@ class ActiveSchema:
     def write(self, key: str, plain: Any) -> Any:
         """Translate a value of this release for the cluster, or raise `Untranslatable`."""
         return plain if self.is_own or key not in self else self._writers[key].translate(plain)
+
+    @cached_property
+    def keeps_columns(self) -> bool:
+        """True if this release at most adds fields to the state, so that it needs no rows."""
+        if not self.changes(STATE):
+            return True
+        changes = {one.kind for one in self._writers[STATE].differences()}
+        lacking = {one.kind for one in self._readers[STATE].differences()}
+        return changes <= {"field", "default"} and lacking <= {"default"}
+
+    def write_column(self, column: Column) -> Column:
+        """Like `write`, for the column of the state. It needs `keeps_columns`."""
+        return self._writers[STATE].translate_column(column) if self.changes(STATE) else column
+
+    def project_column(self, column: Column) -> Column:
+        """Like `write_column`, but drop new fields whatever their values. For digests."""
+        return self._projectors[STATE].translate_column(column) if self.changes(STATE) else column
 
     def write_result(self, command: str, plain: Any) -> Any:
         """Translate a result if possible, so that the sessions of all releases keep the same bytes.

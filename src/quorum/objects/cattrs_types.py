@@ -326,6 +326,8 @@ def _lacks_arguments(kind: Any) -> bool:
 
 def _choice(plain: Any, kind: Any) -> Any:
     """Return a member of an enum or a `Literal`; see `from_other_release` for unknown ones."""
+    if type(plain) in (str, int) and isinstance(kind, EnumType) and plain in _members(kind):
+        return _members(kind)[plain]
     if isinstance(plain, list) and isinstance(kind, EnumType):  # a tuple is decoded as a list
         members: Any = kind
         for member in members:
@@ -337,6 +339,12 @@ def _choice(plain: Any, kind: Any) -> Any:
         if not _accepts_unknown_members.get():
             raise ValueError(f"{plain!r:.100} is no member of {kind}") from error
     return _unknown_member(kind, plain) if isinstance(kind, EnumType) else plain
+
+
+@cache
+def _members(kind: Any) -> dict[str | int, Any]:
+    """Return the members of an enum whose values are texts or numbers, by these values."""
+    return {one.value: one for one in kind if type(one.value) in (str, int)}
 
 
 @lru_cache(_UNKNOWN_MEMBERS_MAX)

@@ -1,8 +1,9 @@
 """The `@command` decorator, and the serialization and versioning of method calls.
 
 A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
-annotations say. Arguments are encoded and decoded once before they are proposed, and the caller
-gets an error if that changes them. Results are checked in the same way, where they are made.
+annotations say. The caller gets an error if that would change an argument. Usually the classes of
+the values prove that it will not (`quorum.objects.columns`); otherwise they are decoded again and
+compared. Results are checked in the same way, where they are made.
 
 Logs outlive releases, so names must be stable. Whatever a release adds is refused until all servers
 run that release; see `quorum.objects.active_schema`.
@@ -15,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property, wraps
+from hashlib import blake2b
 from typing import (
     Any,
     Concatenate,
@@ -33,10 +35,19 @@ from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.code_identity import note_import
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects.cattrs_types import from_other_release
-from quorum.objects.columns import arrive_unchanged
+from quorum.objects.column_format import plain_of
+from quorum.objects.columns import Columns
 from quorum.objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
+from quorum.objects.interruptible import dumps
 from quorum.objects.mismatches import TolerantForm
-from quorum.objects.object_graph import DEPTH_MAX, SCALARS, differ, difference, is_deeper
+from quorum.objects.object_graph import (
+    DEPTH_MAX,
+    SCALARS,
+    differ,
+    difference,
+    has_more_values,
+    is_deeper,
+)
 from quorum.objects.records import filled
 from quorum.objects.running import NOW, RUNNING, Moment, is_served
 from quorum.objects.schema import Schema
@@ -59,8 +70,11 @@ ARGUMENT_DEPTH_MAX: Final = 100
 _SHARED: Final = ""
 """The key, among a call's arguments, of the list of objects that occur more than once in them."""
 
-_COLUMNS_BYTES_MIN: Final = 8192
-"""A larger result is checked by columns, which is faster for many values."""
+_ROW_VALUES_MAX: Final = 300
+"""A query's result with more values is sent as columns, which are faster for many values."""
+
+_IN_COLUMNS: Final = b"\x1d"
+"""Begins such an answer. A digest of the result's schema and the column follow, in one list."""
 
 _WITH_MISMATCHES: Final = b"\x1c"
 """Begins an answer of a `TolerantForm`. It is invalid CBOR, so that 0.4 cannot misread it."""
@@ -134,6 +148,10 @@ class CommandMethod:
         return {name: self._form(name) for name in self._signature.parameters}
 
     @cached_property
+    def _columns(self) -> dict[str, Columns]:
+        return {name: Columns(self._hints.get(name, Any)) for name in self._forms}
+
+    @cached_property
     def _required(self) -> set[str]:
         parameters = self._signature.parameters.values()
         return {each.name for each in parameters if each.default is each.empty}
@@ -147,6 +165,14 @@ class CommandMethod:
     @cached_property
     def _result(self) -> Form:
         return self._form("return")
+
+    @cached_property
+    def _result_columns(self) -> Columns:
+        return Columns(self._hints.get("return", Any))
+
+    @cached_property
+    def _result_shape(self) -> bytes:
+        return blake2b(self.result_schema.shape, digest_size=8).digest()
 
     @cached_property
     def _tolerant_result(self) -> TolerantForm:
@@ -195,11 +221,11 @@ class CommandMethod:
 
         A fourth value says that the client lacks type arguments; see `check_untyped_client`.
         """
-        plain = self._bind(args, kwargs)
-        if not self._are_plain(plain):
+        arguments = self._bind(args, kwargs)
+        if (plain := self._pack_proven(arguments)) is None:
             # The client may send back an unknown member of an enum that it has read.
             with from_other_release():
-                plain = self._pack(plain)
+                plain = self._pack_checked(arguments)
         call = [self.name_at(path), plain, self.arguments_schema.encoded]
         return cbor2.dumps([*call, True] if self._lacks_types else call)
 
@@ -209,7 +235,9 @@ class CommandMethod:
 
     def plain_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Check and convert the arguments of a call."""
-        return self._pack(self._bind(args, kwargs))
+        arguments = self._bind(args, kwargs)
+        plain = self._pack_proven(arguments)
+        return self._pack_checked(arguments) if plain is None else plain
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return all arguments by name, with their defaults."""
@@ -224,9 +252,17 @@ class CommandMethod:
         given.apply_defaults()
         return given.arguments
 
-    def _pack(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        if self._are_plain(arguments):
-            return arguments
+    def _pack_proven(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
+        """Convert the arguments if their classes prove them right, and they share no object."""
+        plain, seen = {}, list[int]()
+        for name, value in arguments.items():
+            if not self._columns[name].proves(value, seen):
+                return None
+            plain[name] = self._forms[name].plain(value)
+        return plain if len(set(seen)) == len(seen) else None
+
+    def _pack_checked(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Convert any arguments; raise TypeError if a decoded copy differs from them."""
         forms, shared = self._forms, self._shared_places(arguments)
         for name, value in arguments.items():
             try:
@@ -254,8 +290,6 @@ class CommandMethod:
         return len(arguments) == len(forms)
 
     def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
-        if SCALARS.issuperset(map(type, arguments.values())):
-            return ()
         try:
             return shared_places(arguments)
         except ValueError as error:
@@ -284,16 +318,26 @@ class CommandMethod:
         try:
             if data.startswith(_WITH_MISMATCHES):
                 return self._decode_mismatched(data)
-            plain, form = loads_with_tuples(data), self._result
-            if form.is_plain(plain):
-                return plain
-            result = read_answer(plain, form.typed, lambda: self.result_schema)
-            check_same_types(plain, loads_with_tuples(dumps_with_tuples(form.plain(result))))
+            if not data.startswith(_IN_COLUMNS):
+                return self._typed_result(loads_with_tuples(data), data)
+            shape, column = loads_with_tuples(data.removeprefix(_IN_COLUMNS))
+            if shape == self._result_shape:
+                return self._result_columns.unpack(column)
+            return self._typed_result(plain_of(column))
         except Exception as error:
             raise TypeError(
                 f"its result does not match the annotation of {self} here, {error!r:.200}: use "
                 f"the same class as the servers"
             ) from error
+
+    def _typed_result(self, plain: Any, data: bytes = b"") -> Any:
+        """Convert a result that was decoded from `data`; raise if that changes a value's type."""
+        form = self._result
+        if form.is_plain(plain):
+            return plain
+        result = read_answer(plain, form.typed, lambda: self.result_schema)
+        if (kept := dumps_with_tuples(form.plain(result))) != data:
+            check_same_types(plain, loads_with_tuples(kept))
         return result
 
     def _decode_mismatched(self, data: bytes) -> Any:
@@ -341,6 +385,8 @@ class CommandMethod:
         """Encode the result as its annotation says; raise TypeError if that would change it."""
         if self._result.is_plain(result):
             return cbor2.dumps(result)
+        if self._result_columns.proves(result, []):
+            return dumps_with_tuples(self._result.plain(result))
         return self._encode_checked(result, self._result)
 
     def encode_answer(self, result: Any) -> bytes:
@@ -352,6 +398,16 @@ class CommandMethod:
                 return _WITH_MISMATCHES + self._encode_checked(result, self._tolerant_result)
             raise
 
+    def encode_query_answer(self, result: Any) -> bytes:
+        """Like `encode_answer`, but many values become columns.
+
+        The results of commands never do, because all releases must have the same bytes for them.
+        """
+        if type(result) not in SCALARS and has_more_values(result, _ROW_VALUES_MAX):
+            with suppress(Exception):  # a row may still work, or else its error names the place
+                return _IN_COLUMNS + dumps([self._result_shape, self._result_columns.pack(result)])
+        return self.encode_answer(result)
+
     def translated(self, result: Any, encoded: bytes, translate: Callable[[Any], Any]) -> bytes:
         """Encode a result again in another schema. `encoded` is the same result in our own."""
         if encoded.startswith(_WITH_MISMATCHES):
@@ -362,11 +418,8 @@ class CommandMethod:
     def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
         try:
             data = dumps_with_tuples(form.plain(result))
-            is_large = len(data) > _COLUMNS_BYTES_MIN
-            if is_large and arrive_unchanged(self._hints.get("return"), [result]):
-                return data
             arrives = form.typed(loads_with_tuples(data))
-            if is_large and not differ([result], [arrives], DEPTH_MAX):
+            if not differ([result], [arrives], DEPTH_MAX):
                 return data
             found = difference(result, arrives, DEPTH_MAX)
         except Exception as error:  # noqa: BLE001 - reported as a TypeError

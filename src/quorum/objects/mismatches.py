@@ -7,6 +7,9 @@ the value. So the value is kept as it is, with a label that names its class:
 
 Everything around it has its usual form, so that it can be translated between releases. This is
 several times slower than a `Form`, and is used only after that has failed.
+
+NumPy's scalars are kept too. They must not become Python's numbers, because those overflow, divide
+and print in another way, so that a restarted server would compute other results than the rest.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from collections.abc import Iterable
 from datetime import date, datetime
 from enum import EnumType
 from functools import cache, cached_property
+from importlib import import_module
 from typing import Any, Final, get_args, get_origin
 
 import cbor2
@@ -32,6 +36,9 @@ from quorum.objects.pydantic_models import is_model, model_hooks
 from quorum.objects.records import as_key, field_hint, field_hints, has_overrides
 from quorum.objects.stored_records import record_maker
 from quorum.objects.unions import members_of, union_hooks
+
+_NUMPY: Final = "numpy."
+"""Begins the label of a scalar of NumPy."""
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 _BUILT_IN: Final = (
@@ -85,6 +92,8 @@ class TolerantForm:
         def plain(value: Any) -> Any:
             if form.is_plain(value):
                 return value
+            if _is_numpy_scalar(value):
+                return {MISMATCH: [_NUMPY + type(value).__name__, value.item()]}
             own = dict if isinstance(value, defaultdict) else type(value)
             if by_parts and own in classes and not _has_fixed_length(members[0]):
                 return hooks.plain(value)
@@ -98,6 +107,8 @@ class TolerantForm:
             if not is_mismatch(data):
                 return hooks.typed(data)
             name, content = data[MISMATCH]
+            if name.startswith(_NUMPY):
+                return _numpy_scalar(name.removeprefix(_NUMPY), content)
             return self.hooks_of(self._classes[name]).typed(content)
 
         return Hooks(plain, typed)
@@ -153,6 +164,21 @@ def _if_unchanged(hooks: Hooks, value: Any) -> list[Any]:
     except Exception as error:  # noqa: BLE001 - the hooks are those of another type
         raise_if_local(error)
         return []
+
+
+def _is_numpy_scalar(value: Any) -> bool:
+    numpy = sys.modules.get("numpy")
+    if numpy is None or type(value) in CUSTOM_TYPES:
+        return False
+    return isinstance(value, numpy.number | numpy.bool_ | numpy.str_)
+
+
+def _numpy_scalar(name: str, content: Any) -> Any:
+    """Return a scalar of NumPy. A client without NumPy gets Python's own value."""
+    try:
+        return import_module("numpy").dtype(name).type(content)
+    except ModuleNotFoundError:
+        return content
 
 
 def _is_record(kind: Any) -> bool:

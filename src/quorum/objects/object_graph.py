@@ -17,7 +17,7 @@ from typing import Any, Final
 import attrs
 
 from quorum.objects.custom_types import CUSTOM_TYPES
-from quorum.objects.pydantic_models import is_model, model_types
+from quorum.objects.pydantic_models import is_model, is_simple_model, model_types
 from quorumkit.caching import per_type
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
@@ -151,7 +151,7 @@ def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
 
 def are_only_parts(kind: type, values: list[Any]) -> bool:
     """Return whether `columns_of` covers all the data in these values of one class."""
-    if (names := field_names(kind)) is None or is_model(kind):
+    if (names := field_names(kind)) is None or (is_model(kind) and not is_simple_model(kind)):
         return kind in (list, tuple, dict)
     attributes = chain.from_iterable(map(vars, values)) if hasattr(values[0], "__dict__") else ()
     return set(names).issuperset(attributes)

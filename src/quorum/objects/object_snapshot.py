@@ -6,8 +6,9 @@ The places of shared objects follow it, if there are any.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Final, get_args, get_type_hints
 
 import cbor2
@@ -22,8 +23,11 @@ from quorum.objects.active_schema import (
     needed_by_data,
     stopped_by_data,
 )
-from quorum.objects.columns import Column, Columns, column_of, plain_of
+from quorum.objects.column_digest import digest_of
+from quorum.objects.column_format import Column, column_of, plain_of
+from quorum.objects.columns import Columns
 from quorum.objects.conversion import Form
+from quorum.objects.hooks import Hooks
 from quorum.objects.interruptible import Interruptible, dumps
 from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, differ, difference, field_names
@@ -45,13 +49,28 @@ It is not in the map, where 0.4 would overlook it and then give out lower fencin
 _STATE_KEY: Final = "state"
 
 _TOLERANT_KEY: Final = "state with mismatches"
-"""Replaces `_STATE_KEY` for the row of a `TolerantForm`, which 0.4 must refuse and not misread."""
+"""Replaces `_STATE_KEY` if some values have the labels of a `TolerantForm`."""
 
 _SCHEMA_KEY: Final = "schema"
 """The key of the active schema."""
 
 _WRITER_KEY: Final = "writer"
 """The key of the writer's own schema, if the cluster has recorded none that fits the state."""
+
+
+class _Encoding:
+    """One of the two ways to write a state: as its annotations say, or with mismatches."""
+
+    def __init__(self, key: str, annotation: Any, form_of: Callable[[Any], Form | Hooks]) -> None:
+        self.key, self.form_of, self._annotation = key, form_of, annotation
+
+    @cached_property
+    def form(self) -> Form | Hooks:
+        return self.form_of(self._annotation)
+
+    @cached_property
+    def columns(self) -> Columns:
+        return Columns(self._annotation, self.form_of)
 
 
 class ObjectSnapshots:
@@ -61,7 +80,8 @@ class ObjectSnapshots:
         """Raise `ConfigError`, with the field's name, if a snapshot cannot hold this object."""
         self._name = type(state).__name__
         self._fields: dict[str, Any] = {}
-        self._tolerant = TolerantForm(annotation)
+        self._exact = _Encoding(_STATE_KEY, annotation, Form)
+        self._tolerant = _Encoding(_TOLERANT_KEY, annotation, TolerantForm(annotation).hooks_of)
         variables = getattr(type(state), "__parameters__", ())
         held = dict(zip(variables, get_args(annotation), strict=False))
         place = ""
@@ -71,7 +91,7 @@ class ObjectSnapshots:
                 self._fields[name] = filled(hint, held)
                 Form(self._fields[name])
             place = ""
-            self._form, self._columns = Form(annotation), Columns(annotation)
+            self._form = self._exact.form
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
             """The schemas of this release: that of the state, and those of the commands."""
             self.take(state, None)
@@ -82,7 +102,7 @@ class ObjectSnapshots:
 
     def fits(self, state: object, schema: ActiveSchema) -> bool:
         """Return whether the object can be written in this schema."""
-        for form in (self._form, self._tolerant):
+        for form in (self._form, self._tolerant.form):
             try:
                 schema.write(STATE, form.plain(state))
             except Exception as error:  # noqa: BLE001 - the hooks may raise anything
@@ -97,23 +117,40 @@ class ObjectSnapshots:
         # If that fails, keep our defaults. The comparison of states then reports the difference.
         with suppress(Untranslatable):
             initial = self._form.typed(schema.initial_state(plain))
-            if self.encode_shared(initial, None) != self.encode_shared(state, None):
+            if self.digest(initial, None) != self.digest(state, None):
                 return initial
         return state
 
-    def encode_shared(self, state: object, schema: ActiveSchema | None) -> bytes:
-        """Return only the fields that the active schema has, whatever values the others have."""
+    def digest(self, state: object, schema: ActiveSchema | None) -> bytes:
+        """Encode only the fields that the active schema has, whatever values the others have."""
+        with values_only():
+            try:
+                return self._digest(state, schema, self._exact)
+            except Exception as error:  # noqa: BLE001 - a value may not match its annotation
+                raise_if_local(error)
+                return self._digest(state, schema, self._tolerant)
 
-        def encode(form: Form | TolerantForm) -> bytes:
-            with values_only():
-                plain = form.plain(state)
-            return dumps(plain if schema is None else schema.project(STATE, plain))
+    def _digest(self, state: object, schema: ActiveSchema | None, encoding: _Encoding) -> bytes:
+        if schema is None or schema.keeps_columns:
+            with suppress(Untranslatable):
+                column = encoding.columns.pack(state, verify=False)
+                column = column if schema is None else schema.project_column(column)
+                return digest_of(column, self._recorded(schema))
+        assert schema is not None
+        column = column_of(schema.project(STATE, encoding.form.plain(state)))
+        return digest_of(column, self._recorded(schema))
 
-        try:
-            return encode(self._form)
-        except Exception as error:  # noqa: BLE001 - a value may not match its annotation
-            raise_if_local(error)
-            return encode(self._tolerant)
+    def verified_digest(self, state: object, schema: ActiveSchema | None) -> bytes | None:
+        """Return the `digest` if the same pass shows that a snapshot would succeed; else None."""
+        if may_have_shared(state):
+            return None
+        with suppress(Exception), values_only():
+            if column := _verified_column(state, schema, self._exact):
+                return digest_of(column, self._recorded(schema))
+        return None
+
+    def _recorded(self, schema: ActiveSchema | None) -> Schema:
+        return (self.schemas if schema is None else schema.recorded)[STATE]
 
     def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None, int]:
         """Return a snapshot's object, active schema and last number, or raise `MachineTooOld`."""
@@ -138,7 +175,7 @@ class ObjectSnapshots:
         shared: list[list[Place]],
         *,
         fits_schema: bool = True,
-        key: str = _STATE_KEY,
+        key: str,
     ) -> bytes:
         head = {} if schema is None else {_SCHEMA_KEY: schema.data}
         if schema is None or not fits_schema:
@@ -150,13 +187,12 @@ class ObjectSnapshots:
         state: object,
         schema: ActiveSchema | None,
         shared: list[list[Place]],
+        encoding: _Encoding,
         *,
         strict: bool,
-        tolerant: bool,
     ) -> bytes:
         """Encode the state in the active schema, or else, unless `strict`, in our own."""
-        form, key = (self._tolerant, _TOLERANT_KEY) if tolerant else (self._form, _STATE_KEY)
-        plain = form.plain(state)
+        plain, key = encoding.form.plain(state), encoding.key
         try:
             translated = plain if schema is None else schema.write(STATE, plain)
             return self._encode(column_of(translated), schema, shared, key=key)
@@ -172,42 +208,57 @@ class ObjectSnapshots:
                 written = schema = ActiveSchema(found[_SCHEMA_KEY], self.schemas)
             if _WRITER_KEY in found:
                 written = ActiveSchema(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
-            if _TOLERANT_KEY in found:
-                state = self._tolerant.typed(written.read(STATE, plain_of(found[_TOLERANT_KEY])))
-            elif written.changes(STATE):
-                state = self._form.typed(written.read(STATE, plain_of(found[_STATE_KEY])))
+            encoding = self._tolerant if _TOLERANT_KEY in found else self._exact
+            if written.keeps_columns:
+                state = encoding.columns.unpack(found[encoding.key])
             else:
-                state = self._columns.unpack(found[_STATE_KEY])
+                state = encoding.form.typed(written.read(STATE, plain_of(found[encoding.key])))
             if source.tell() < len(data):
                 share(state, cbor2.load(source))
         return state, schema
 
+    def take(self, state: object, schema: ActiveSchema | None) -> bytes:
+        """Return a snapshot that restores exactly this object, or raise `ValueError`."""
+        arguments = state, schema, _shared_in(state), self._exact
+        return self._in_columns(*arguments) or self._in_row(*arguments, strict=False)
+
     def take_as_it_is(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> bytes:
         """Like `take`, but keep the values that do not match their annotations."""
+        shared = _shared_in(state)
+        for encoding in (self._exact, self._tolerant):
+            if data := self._in_columns(state, schema, shared, encoding):
+                return data
         with suppress(ValueError):
-            return self.take(state, schema, strict=strict)
-        return self.take(state, schema, strict=strict, tolerant=True)
+            return self._in_row(state, schema, shared, self._exact, strict=strict)
+        return self._in_row(state, schema, shared, self._tolerant, strict=strict)
 
-    def take(
+    def _in_columns(
         self,
         state: object,
         schema: ActiveSchema | None,
-        *,
-        strict: bool = False,
-        tolerant: bool = False,
-    ) -> bytes:
-        """Return a snapshot that restores exactly this object, or raise `ValueError`."""
-        shared = shared_places(state) if may_have_shared(state) else []
-        if not tolerant and (schema is None or not schema.changes(STATE)):
-            # If columns fail, try a single row below. That may work, or else its error names the
-            # field.
-            with suppress(Exception):
-                data = self._encode(self._columns.pack(state), schema, shared)
+        shared: list[list[Place]],
+        encoding: _Encoding,
+    ) -> bytes | None:
+        """Return None after an error: a single row may work, or else its error names the field."""
+        with suppress(Exception):
+            if column := _verified_column(state, schema, encoding):
+                data = self._encode(column, schema, shared, key=encoding.key)
                 if shared:
                     _compare(state, self._decode(data)[0], shared)
                 return data
+        return None
+
+    def _in_row(
+        self,
+        state: object,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        encoding: _Encoding,
+        *,
+        strict: bool,
+    ) -> bytes:
         try:
-            data = self._encode_row(state, schema, shared, strict=strict, tolerant=tolerant)
+            data = self._encode_row(state, schema, shared, encoding, strict=strict)
             copy, _ = self._decode(data)
         except Untranslatable as error:
             raise ValueError(
@@ -215,19 +266,32 @@ class ObjectSnapshots:
                 f"change new fields (see `Moment.version`)"
             ) from None
         except Exception as error:
-            place = self._failing_field(state, tolerant=tolerant)
+            place = self._failing_field(state, encoding)
             raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
         _compare(state, copy, shared)
         return data
 
-    def _failing_field(self, state: object, *, tolerant: bool) -> str:
+    def _failing_field(self, state: object, encoding: _Encoding) -> str:
         for name, kind in self._fields.items():
-            form = self._tolerant.hooks_of(kind) if tolerant else Form(kind)
+            form = encoding.form_of(kind)
             try:
                 form.typed(cbor2.loads(dumps(form.plain(getattr(state, name)))))
             except Exception:  # noqa: BLE001 - the caller reports the error
                 return f"its field `{name}`"
         return "it"
+
+
+def _shared_in(state: object) -> list[list[Place]]:
+    return shared_places(state) if may_have_shared(state) else []
+
+
+def _verified_column(
+    state: object, schema: ActiveSchema | None, encoding: _Encoding
+) -> Column | None:
+    """Return the column of a state in the active schema; None if that needs rows."""
+    if schema is None:
+        return encoding.columns.pack(state)
+    return schema.write_column(encoding.columns.pack(state)) if schema.keeps_columns else None
 
 
 def with_number(number: int, snapshot: bytes) -> bytes:

@@ -38,6 +38,7 @@ from typing import (
 )
 
 from quorum.objects.hooks import Hooks
+from quorumkit.caching import per_type
 
 _EXTRA: Final = "__pydantic_extra__"
 """The attribute with the undeclared values of a model that allows them. It counts as a field."""
@@ -69,10 +70,51 @@ def values_only() -> Iterator[None]:
         _writes_given.reset(token)
 
 
+def writes_given() -> bool:
+    """Return False within `values_only`."""
+    return _writes_given.get()
+
+
 def is_model(kind: Any) -> bool:
     """Return whether this is a subclass of pydantic's `BaseModel`."""
     pydantic = sys.modules.get("pydantic")
     return pydantic is not None and isinstance(kind, type) and issubclass(kind, pydantic.BaseModel)
+
+
+@per_type
+def is_simple_model(kind: Any) -> bool:
+    """Return True for a model that has only its fields, and runs no code in `model_construct`."""
+    return (
+        not (kind.__pydantic_post_init__ or kind.__pydantic_root_model__)
+        and kind.model_config.get("extra") != "allow"
+        and kind.__new__ is object.__new__
+        and _is_pydantics(kind.model_construct)
+    )
+
+
+def required_fields(kind: Any) -> set[str]:
+    """Return the names of the fields that have no default."""
+    return {name for name, default in model_defaults(kind).items() if default is None}
+
+
+def model_maker(kind: Any) -> Callable[[dict[str, Any], set[str]], Any]:
+    """Return a function that makes a model from its values and its `model_fields_set`."""
+    if kind.model_config.get("table"):
+        return partial(_table_row, kind)
+    names, is_simple = list(kind.model_fields), is_simple_model(kind)
+
+    def make(values: dict[str, Any], given: set[str]) -> Any:
+        if not is_simple or list(values) != names:
+            return kind.model_construct(_fields_set=given, **values)
+        # `model_construct` takes four times as long, because it looks for aliases and defaults.
+        model = object.__new__(kind)
+        object.__setattr__(model, "__dict__", values)
+        object.__setattr__(model, "__pydantic_fields_set__", given)
+        object.__setattr__(model, "__pydantic_extra__", None)
+        object.__setattr__(model, "__pydantic_private__", None)
+        return model
+
+    return make
 
 
 def model_types(kind: Any) -> dict[str, Any]:
@@ -137,8 +179,7 @@ def model_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
 
 def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     """Return the conversions of a model. `hooks_of` is called at their first use."""
-    required = {name for name, default in model_defaults(kind).items() if default is None}
-    is_table = kind.model_config.get("table")
+    required, make = required_fields(kind), model_maker(kind)
 
     @cache
     # Resolved at the first use, because a model may refer to itself.
@@ -148,7 +189,7 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
         given = model.model_fields_set - required
-        if given and _writes_given.get():
+        if given and writes_given():
             plain[GIVEN] = sorted(given)
         return plain
 
@@ -158,10 +199,7 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
             raise TypeError(f"{kind.__name__} has the fields {list(hooks)}, not {list(plain)}")
         values = {name: hooks[name].typed(each) for name, each in plain.items() if name != GIVEN}
         values |= values.pop(_EXTRA, {})
-        given = required | (values.keys() & plain.get(GIVEN, ()))
-        if is_table:
-            return _table_row(kind, values, given)
-        return kind.model_construct(_fields_set=given, **values)
+        return make(values, required | (values.keys() & plain.get(GIVEN, ())))
 
     return Hooks(to_plain, to_typed)
 

@@ -139,9 +139,28 @@ def has_overrides(kind: Any) -> bool:
 
 def only_stores_fields(kind: Any) -> bool:
     """Return True if making a record runs none of the application's code, and sets each field."""
-    fields = _fields(kind)
-    if any(getattr(one, hook, None) for one in fields for hook in ("converter", "validator")):
+    hooks = (
+        getattr(one, hook, None) for one in _fields(kind) for hook in ("converter", "validator")
+    )
+    return not any(hooks) and _has_ordinary_init(kind)
+
+
+def only_checks_fields(kind: Any) -> bool:
+    """Return True for a frozen attrs class whose only code is in validators and converters."""
+    if not (attrs.has(kind) and "__attrs_attrs__" in vars(kind) and _has_ordinary_init(kind)):
         return False
+    options = attrs.inspect(kind)
+    # Only the constructor prepares a cached hash, and gives a `Converter` the unfinished record.
+    return (
+        options.is_frozen
+        and options.hashability is not options.Hashability.HASHABLE_CACHED
+        and not any(isinstance(one.converter, attrs.Converter) for one in _fields(kind))
+    )
+
+
+def _has_ordinary_init(kind: Any) -> bool:
+    """Return whether the constructor is a generated one that sets each field, and calls no hook."""
+    fields = _fields(kind)
     if any(hasattr(kind, hook) for hook in _INIT_HOOKS) or kind.__new__ is not object.__new__:
         return False
     attributes = (inspect.getattr_static(kind, one.name, None) for one in fields)

@@ -87,6 +87,9 @@ INLINE_VALUES_MAX = 4000
 NUMBERING = "the numbered calls of quorumkit 0.5 or later"
 """The name in the entry that begins the numbering. A server of 0.4 stops there, and shows it."""
 
+_DIGEST_FORMAT = b"columns"
+"""Tells our digests from those of rows, which quorumkit 0.5 has recorded in its directories."""
+
 _ENVELOPE_DEPTH = 8
 """Levels that the encoding of a call may add to those of its arguments."""
 
@@ -344,17 +347,23 @@ class Replicated(StateMachine, Generic[S]):
 
     def state_digest(self) -> bytes:
         """Encode the fields of the active schema, which all releases write alike."""
-        return self._snapshots.encode_shared(self.state, self.schema)
+        return self._snapshots.digest(self.state, self.schema)
 
     @property
     def digest_format(self) -> bytes:
-        """Empty if all releases write equal digests; otherwise our own schema.
+        """See `StateMachine.digest_format`. It has our schema unless all releases agree."""
+        if self.has_common_digest:
+            return _DIGEST_FORMAT
+        return _DIGEST_FORMAT + encode_schemas({STATE: self.schemas[STATE]})
+
+    @property
+    def has_common_digest(self) -> bool:
+        """True if all releases write equal digests.
 
         They do not while no schema is recorded, or if this release drops stored values.
         """
         schema = self.schema
-        is_comparable = schema is not None and not schema.drops_values
-        return b"" if is_comparable else encode_schemas({STATE: self.schemas[STATE]})
+        return schema is not None and not schema.drops_values
 
     def is_large(self) -> bool:
         """See `StateMachine.is_large`."""

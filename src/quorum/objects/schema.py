@@ -113,6 +113,11 @@ class Schema:
         root, rows = plain
         return cls(tuple(root), [_node_from_plain(*row) for row in rows])
 
+    def only_node(self, kind: Type) -> Node:
+        """Return the one member of a type that is not None; for any other union, an `any`."""
+        nodes = [self.nodes[each] for each in kind if self.nodes[each].kind != "NoneType"]
+        return nodes[0] if len(nodes) == 1 else Node("any")
+
     def to_plain(self) -> Any:
         """Return a value that CBOR can encode."""
         return self._plain(lambda default: default)

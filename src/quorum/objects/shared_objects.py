@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import cache
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
@@ -17,6 +16,7 @@ from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.former_fields import former_fields_of
 from quorum.objects.object_graph import SCALARS, blocks, columns_of, field_names
 from quorum.objects.records import is_frozen
+from quorumkit.caching import per_type
 
 Place: TypeAlias = Sequence[str | int]
 """The steps from a root to a value: names of fields, keys that are text, or else positions."""
@@ -34,7 +34,7 @@ def shared_places(root: object) -> list[list[Place]]:
     waiting: list[tuple[Any, Place]] = [(root, ())]
     while waiting:
         value, place = waiting.pop()
-        if _has_identity(value.__class__):
+        if has_identity(value.__class__):
             first = first_places.setdefault(id(value), place)
             if first is not place:
                 if place[: len(first)] == first:
@@ -60,7 +60,7 @@ def may_have_shared(root: object) -> bool:
             continue
         for kind in (kinds := set(map(type, block))) - SCALARS:
             values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
-            if _has_identity(kind):
+            if has_identity(kind):
                 expected = len(seen) + len(values)
                 seen.update(map(id, values))
                 if len(seen) < expected:
@@ -95,8 +95,8 @@ def name_of(root: object, place: Place) -> str:
     return name.removeprefix(".")
 
 
-@cache
-def _has_identity(kind: Any) -> bool:
+@per_type
+def has_identity(kind: Any) -> bool:
     """Return whether a program can notice that a value of this class was copied."""
     if kind in CUSTOM_TYPES:
         return kind.__hash__ in (None, object.__hash__)

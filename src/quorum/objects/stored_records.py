@@ -6,19 +6,25 @@ converter or a `__post_init__`, and that must neither refuse nor change what is 
 The constructor is still called, because it may compute attributes that are no fields. But each
 field that it has changed gets its stored value back. If the constructor raises an error, the record
 is made without it.
+
+A frozen attrs class that has only validators and converters computes no such attributes, so its
+constructor is skipped. Its converters still run, since they may choose the class of a value.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping
-from copy import copy
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
 from typing import Any
 
 import attrs
 
 from quorum.machine.local_errors import raise_if_local
-from quorum.objects.records import field_defaults
+from quorum.objects.object_graph import field_names
+from quorum.objects.records import field_defaults, only_checks_fields, only_stores_fields
 
 
 def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
@@ -38,12 +44,59 @@ def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
                 object.__setattr__(record, name, value)
         return record
 
-    return make
+    if not only_checks_fields(kind):
+        return make
+    converters = _converters(kind)
+
+    def make_without_init(values: Mapping[str, Any]) -> Any:
+        if len(values) < len(keywords):
+            return make(values)
+        record = object.__new__(kind)
+        for name, value in values.items():
+            object.__setattr__(record, name, value)
+        for name, convert in converters.items():
+            object.__setattr__(record, name, convert(values[name]))
+        return record
+
+    return make_without_init
+
+
+def column_maker(kind: Any) -> Callable[[Sequence[list[Any]]], list[Any]]:
+    """Like `record_maker`, but the function makes many records, from a list for each field."""
+    parameters = inspect.signature(kind).parameters.values()
+    is_positional = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
+    if is_positional and only_stores_fields(kind):
+        return lambda columns: list(map(kind, *columns))
+    names, make = field_names(kind) or (), record_maker(kind)
+    return lambda columns: [
+        make(dict(zip(names, values, strict=True))) for values in zip(*columns, strict=True)
+    ]
+
+
+def is_read_only_mapping(kind: Any, name: str) -> bool:
+    """Return whether the converter of a field turns a stored dict into a read-only view."""
+    convert = _converters(kind).get(name) if only_checks_fields(kind) else None
+    return convert is not None and type(convert({})) is MappingProxyType
+
+
+def _converters(kind: Any) -> dict[str, Callable[[Any], Any]]:
+    fields = attrs.fields(kind)
+    return {one.name: partial(_converted, one.converter) for one in fields if one.converter}
+
+
+def _converted(converter: Callable[[Any], Any], value: Any) -> Any:
+    """Return a stored value in the class that a converter chooses, if that changes nothing else."""
+    try:
+        made = converter(_copied(value))
+    except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
+        raise_if_local(error)
+        return value
+    return made if type(made) is not type(value) and (made == value) is True else value
 
 
 def _copied(value: Any) -> Any:
     """Return a copy of a container, which the constructor may change in place, as `sort` does."""
-    return copy(value) if type(value) in (list, dict, set) else value
+    return value.copy() if type(value) in (list, dict, set) else value
 
 
 def _has_value(record: object, name: str, value: Any) -> bool:

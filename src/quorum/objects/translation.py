@@ -21,6 +21,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar
 import cbor2
 
 from quorum.objects.cattrs_types import from_other_release
+from quorum.objects.column_format import Column, read_plain, with_sizes
 from quorum.objects.everyday_values import DEFAULTDICT, DEQUE, is_mismatch, label_of
 from quorum.objects.pydantic_models import GIVEN
 from quorum.objects.records import as_key
@@ -132,6 +133,10 @@ class Translator:
     def translate(self, value: Any) -> Any:
         """Return the value as the target would write it, or raise `Untranslatable`."""
         return self._translate(value, self._source.root, self._target.root)
+
+    def translate_column(self, column: Column) -> Column:
+        """Like `translate`, for the column of one value. The source may only have more fields."""
+        return self._column(column, 1, self._source.root, self._target.root)
 
     def differences(self) -> list[Difference]:
         """Return everything that the source has and the target has not."""
@@ -252,6 +257,49 @@ class Translator:
             known = bool(source) and all(each.kind == "default" for each in found)
             self._unchanged[source, target] = known
         return known
+
+    # Columns.
+
+    def _column(self, column: Column, size: int, source: Type, target: Type) -> Column:
+        if self._is_unchanged(source, target):
+            return column
+        ours, theirs = self._source.only_node(source), self._target.only_node(target)
+        match column:
+            case ["optional", flags, present]:
+                return ["optional", flags, self._column(present, sum(flags), source, target)]
+            case ["lists" | "dicts" as kind, lengths, *parts] if ours.parts and theirs.parts:
+                sized = (with_sizes(packed, read_plain(lengths, size)) for packed in parts)
+                translated = (
+                    [self._column(*block, our_part, their_part) for block in blocks]
+                    for blocks, our_part, their_part in zip(
+                        sized, ours.parts, theirs.parts, strict=True
+                    )
+                )
+                return [kind, lengths, *translated]
+            case ["records", fields] if ours.fields and theirs.fields:
+                return ["records", self._field_columns(fields, size, ours, theirs)]
+        return ["rows", [self._translate(one, source, target) for one in read_plain(column, size)]]
+
+    def _field_columns(
+        self, fields: Mapping[str, Column], size: int, ours: Node, theirs: Node
+    ) -> dict[str, Column]:
+        kept = {}
+        for name, column in fields.items():
+            source, default, _ = ours.fields.get(name, _NO_FIELD)
+            if name in theirs.fields:
+                kept[name] = self._column(column, size, source, theirs.fields[name].type)
+            elif name == GIVEN:
+                kind, distinct, numbers = column
+                kept[name] = [
+                    kind,
+                    [sorted(theirs.fields.keys() & one) for one in distinct],
+                    numbers,
+                ]
+            elif not self._drops_any:
+                for value in read_plain(column, size):
+                    if cbor2.dumps(value) != default:
+                        raise Untranslatable(value, name)
+        return kept
 
     # Types.
 

@@ -433,7 +433,7 @@ class Service:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
             raise MachineTooOld(_unreadable(name, error)) from error
-        return Query(path, query.method, (), arguments, query.encode_answer)
+        return Query(path, query.method, (), arguments, query.encode_query_answer)
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
         """Keep an answer in case its read is repeated.

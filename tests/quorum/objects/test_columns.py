@@ -23,7 +23,8 @@ from pydantic import BaseModel
 from catalog.rpc.codec import arrived
 from quorum import ConfigError, MachineTooOld, command, register_type
 from quorum.objects.active_schema import ActiveSchema, encode_schemas
-from quorum.objects.columns import LEVELS_MAX, Columns, plain_of
+from quorum.objects.column_format import plain_of
+from quorum.objects.columns import LEVELS_MAX, Columns, StoreColumns
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
 from quorum.objects.replicated_object import Replicated
@@ -150,7 +151,7 @@ def through(columns: Columns, value: Any) -> Any:
 
 
 COLUMNS = Columns(Jobs)
-SHARING = Columns(tuple[Values, ...], is_immutable=True)
+SHARING = StoreColumns(tuple[Values, ...], is_immutable=True)
 
 
 @given(states)
@@ -316,7 +317,7 @@ def test_a_class_that_runs_its_own_code_is_read_back():
 
 def test_a_simple_class_is_not_read_back(monkeypatch):
     """That is most of the time that columns save."""
-    monkeypatch.setattr("quorum.objects.columns.differ", None)
+    monkeypatch.setattr("quorum.objects.layouts.differ", None)
 
     assert Columns(dict[str, list[Simple]]).pack({"a": [Simple(1)]})
 
@@ -535,7 +536,7 @@ def test_keys_that_would_become_one_in_an_upgrade_are_refused():
 
 def test_a_reader_with_other_classes_reads_rows():
     """What is shared in an immutable type must not be shared in a mutable one."""
-    column = Columns(tuple[tuple[int, ...], ...], is_immutable=True).pack(((1,), (1,)))
+    column = StoreColumns(tuple[tuple[int, ...], ...], is_immutable=True).pack(((1,), (1,)))
     records = Columns(list[Box[int]]).pack([box([1], 2)])
 
     one, other = Columns(list[Any]).unpack(decoded(column))

@@ -91,7 +91,7 @@ ANNOTATIONS = [
 @pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
 def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypatch):
     """It survives a snapshot with the same digest, and reaches a client."""
-    monkeypatch.setattr("quorum.objects.commands._COLUMNS_BYTES_MIN", 0)
+    monkeypatch.setattr("quorum.objects.commands._ROW_VALUES_MAX", 0)
     fields = [("values", GenericAlias(list, annotation), field(default_factory=list))]
     kind = make_dataclass("Holder", fields, bases=(Shop,))
 
@@ -104,7 +104,7 @@ def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypa
         other.restore(one.snapshot())
         assert difference(one.state, other.state, DEPTH_MAX) is None
         assert one.state_digest() == other.state_digest()
-        answer = query.client_result(query.encode_answer(one.state))
+        answer = query.client_result(query.encode_query_answer(one.state))
         assert difference(one.state, answer, DEPTH_MAX) is None
 
 

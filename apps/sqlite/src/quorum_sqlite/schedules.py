@@ -89,7 +89,7 @@ class PagesAndSchedules(PageMachine):
 
     def state_digest(self) -> Iterator[bytes]:
         """Like `snapshot`, with the schedules in the form that all releases write alike."""
-        is_comparable = not self.schedules.digest_format
+        is_comparable = self.schedules.has_common_digest
         self.state.schedules = self.schedules.state_digest() if is_comparable else b""
         return super().snapshot()
 
