@@ -2,14 +2,13 @@
 
 Each node starts one etcd with its default settings, and is the client of that one. So the callers
 are connected to the leader, and have a process of their own. Reads are linearizable. With
-`--connect` it is only a client.
+`--connect` it is only a client. The values are orders in JSON.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 import subprocess
 from contextlib import suppress
 from itertools import cycle
@@ -17,6 +16,7 @@ from itertools import cycle
 import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 
 from benchmarks.raft.application import Application
+from benchmarks.raft.orders import ORDER, Order, from_json, to_json
 from quorum.bench.cluster import free_ports
 from quorum.bench.load import node_parser, orders, run_load, say
 
@@ -39,11 +39,16 @@ def command_line(options: argparse.Namespace, port: int) -> list[str]:
 
 async def obey(name: str, port: int) -> None:
     """Execute the orders `role`, `load` and `lread`, and those of `Application`."""
-    keys, value = cycle([b"key-%04d" % number for number in range(1000)]), b""
+    keys = cycle([b"key-%04d" % number for number in range(1000)])
+
+    async def read() -> Order | None:
+        found = await client.get(next(keys))
+        return from_json(found.value) if found else None
+
     async with aetcd.Client("127.0.0.1", port) as client:
         requests = {
-            "load": lambda: client.put(next(keys), value),
-            "lread": lambda: client.get(next(keys)),
+            "load": lambda: client.put(next(keys), to_json(ORDER)),
+            "lread": read,
         }
         application = Application(requests["load"])
         async for order in orders():
@@ -56,9 +61,7 @@ async def obey(name: str, port: int) -> None:
                     leader=leader is not None and leader.name == name,
                     address=f"127.0.0.1:{port}",
                 )
-                continue
-            value = os.urandom(order["size"])
-            if order["cmd"] in requests:
+            elif order["cmd"] in requests:
                 await run_load(requests[order["cmd"]], order)
             else:
                 await application.obey(order)

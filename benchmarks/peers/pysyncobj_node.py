@@ -6,7 +6,7 @@ It keeps a journal, and does not sync it: what it acknowledges is not durable. T
 shipped, so that is how it is measured; the table says so.
 
 The order `load` counts, by callbacks in its own thread, which is its fastest way. The order `store`
-does what our callers do: tasks of asyncio write to a dict.
+does what our callers do: tasks of asyncio write records to a dict.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from pysyncobj import (  # type: ignore[import-untyped,import-not-found,unused-i
     replicated,
 )
 
+from benchmarks.raft.orders import ORDER, Order
 from quorum.bench.load import Window, node_parser, run_load, say
 
 
@@ -37,7 +38,7 @@ class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
     def __init__(self, me: str, others: list[str], conf: Any) -> None:
         self.applied = 0
         super().__init__(me, others, conf)
-        self.values: dict[str, bytes] = {}
+        self.values: dict[str, Order] = {}
 
     @replicated  # type: ignore[untyped-decorator,unused-ignore]
     def put(self, _data: bytes) -> None:
@@ -45,14 +46,14 @@ class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
         self.applied += 1
 
     @replicated  # type: ignore[untyped-decorator,unused-ignore]
-    def store(self, key: str, value: bytes) -> None:
+    def store(self, key: str, value: Order) -> None:
         """Set a key."""
         self.values[key] = value
 
 
 async def run_tasks(counter: Counter, order: dict[str, Any]) -> None:
     """Run a closed loop of asyncio tasks that write to the dict."""
-    loop, value = asyncio.get_running_loop(), os.urandom(order["size"])
+    loop = asyncio.get_running_loop()
     keys = cycle([f"key-{number:04}" for number in range(1000)])
     waiting: set[asyncio.Future[None]] = set()
 
@@ -63,7 +64,7 @@ async def run_tasks(counter: Counter, order: dict[str, Any]) -> None:
 
     def request() -> asyncio.Future[None]:
         waiting.add(future := loop.create_future())
-        counter.store(next(keys), value, callback=lambda *_: answered(future))
+        counter.store(next(keys), ORDER, callback=lambda *_: answered(future))
         return future
 
     def answered(future: asyncio.Future[None]) -> None:

@@ -2,9 +2,11 @@
 
     python -m benchmarks [--only do,read,propose] [--secret] [--plot calls.svg]
 
-Three durable servers on loopback keep a dict with 1,000 keys and values of 128 bytes. Each caller
-has one call in flight. The callers are in the leader's process, in a follower's, or in a process of
-their own that connects to the leader. In the rows of `client processes` each caller has a process,
+Three durable servers on loopback keep a dict of 1,000 orders (`benchmarks.raft.orders`). They have
+a secret, so their connections are encrypted; those of the peers and of `propose` are not.
+
+Each caller has one call in flight. It is in the leader's process, in a follower's, or in a process
+that connects to the leader. In the rows of `client processes` each caller has a process,
 like the workers of a web server, and two are given each server. `propose` is the layer below `do`:
 bytes from trio to an empty state machine.
 
@@ -54,6 +56,8 @@ PAUSE_SECONDS = 0.1
 """The usual time until the last calls of a measurement are answered."""
 CLIENT_PROCESSES = 6
 """The number of processes in the rows of `client processes`."""
+PROPOSAL_BYTES = 128
+"""The size of a command in the row `propose`."""
 COLUMNS = Columns(
     {
         "path": "call",
@@ -112,19 +116,25 @@ def main(argv: list[str] | None = None) -> None:
     missing = missing_peers()
     chosen = [one for one in routes(missing) if one.name.split()[0].rstrip(",") in options.only]
     with TemporaryDirectory() as folder:
+        file = Path(folder, "site.key")
+        file.touch(mode=0o600)
+        file.write_text(new_secret())
         if options.secret:
-            file = Path(folder, "site.key")
-            file.write_text(new_secret())
-            chosen, missing = [with_secret(route, file) for route in chosen], {}
-        report(chosen, missing, options)
+            chosen, missing = list(map(beside_itself, chosen)), {}
+        report([with_secret(route, file) for route in chosen], missing, options)
 
 
 def with_secret(route: Route, file: Path) -> Route:
-    """Return a route that has the secret in this file. Its peer is the same route without."""
-    side, argv = route.ours, route.ours.program.argv
-    closed = evolve(side.program, argv=("env", f"{FILE_VARIABLE}={file}", *argv))
-    plain = evolve(side.program, name="no secret")
-    return evolve(route, ours=evolve(side, program=closed), theirs=[evolve(side, program=plain)])
+    """Return a route whose servers and clients have the secret in this file."""
+    program = route.ours.program
+    closed = evolve(program, argv=("env", f"{FILE_VARIABLE}={file}", *program.argv))
+    return evolve(route, ours=evolve(route.ours, program=closed))
+
+
+def beside_itself(route: Route) -> Route:
+    """Return a route whose peer is our own side without a secret."""
+    plain = evolve(route.ours.program, name="no secret")
+    return evolve(route, theirs=[evolve(route.ours, program=plain)])
 
 
 def report(
@@ -143,7 +153,9 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--only", type=lambda text: text.split(","), default="do,read,propose")
     parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
-    parser.add_argument("--secret", action="store_true", help="with a secret, beside none")
+    parser.add_argument(
+        "--secret", action="store_true", help="compare with ourselves without a secret"
+    )
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=0.5, help="measured in each run")
     options = parser.parse_args(argv)
@@ -168,7 +180,7 @@ def missing_peers() -> dict[str, str]:
 
 def routes(missing: Container[str]) -> Iterator[Route]:
     """Yield the routes in the order of the table."""
-    write, read = ({"cmd": cmd, "size": len(store.VALUE)} for cmd in ("load", "lread"))
+    write, read = ({"cmd": cmd, "size": PROPOSAL_BYTES} for cmd in ("load", "lread"))
     put, get = ({"cmd": "load", "call": call} for call in (store.PUT, store.GET))
     etcd = Program("etcd", (sys.executable, "-m", "benchmarks.peers.etcd_node"))
     worker = Program("quorum", (sys.executable, "-m", "benchmarks.raft.worker"))
@@ -238,13 +250,13 @@ async def measure_side(
         if route.name.startswith("read"):  # write all keys, so that each read returns a value
             write: dict[str, Any] = {
                 "call": store.PUT,
-                "size": len(store.VALUE),
+                "size": PROPOSAL_BYTES,
                 "warm": 0,
                 "secs": 0,
             }
             await cluster.measure("load", c=len(store.KEYS), **write)
         if route.is_busy:
-            await cluster.leader.ask("handle", size=len(store.VALUE))
+            await cluster.leader.ask("handle", size=PROPOSAL_BYTES)
         run: Callable[..., Awaitable[dict[str, Any]]] = partial(cluster.measure, at=side.at)
         if side.at == "clients":
             run = cluster.measure_clients

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from dataclasses import dataclass, field
 
+from benchmarks.raft.orders import ORDER, Order
 from quorum import command
 from quorum.bench.cluster import Program
 
@@ -13,7 +13,7 @@ PROGRAM = Program(
     "quorum", (sys.executable, "-m", "quorum.bench.node", "benchmarks.raft.store:Store")
 )
 KEYS = [f"key-{number:04}" for number in range(1000)]
-VALUE = os.urandom(128)
+VALUE = ORDER
 PUT = "put(KEYS[n % 1000], VALUE)"
 GET = "get(KEYS[n % 1000])"
 
@@ -31,18 +31,18 @@ class Job:
 
 @dataclass
 class Store:
-    """Values by key, as in etcd, and two dicts that can be made large."""
+    """Orders by key, as in etcd, and two dicts that can be made large."""
 
-    values: dict[str, bytes] = field(default_factory=dict)
+    values: dict[str, Order] = field(default_factory=dict)
     numbers: dict[str, int] = field(default_factory=dict)
     records: dict[str, Job] = field(default_factory=dict)
 
     @command
-    def put(self, key: str, value: bytes) -> None:
+    def put(self, key: str, value: Order) -> None:
         """Set a key."""
         self.values[key] = value
 
-    def get(self, key: str) -> bytes | None:
+    def get(self, key: str) -> Order | None:
         """Return the value of a key."""
         return self.values.get(key)
 

@@ -36,10 +36,12 @@ from quorum.loading import load_object
 from quorum.monitoring import serve_monitoring
 from quorum.replica.serve import serve
 from quorumkit.addresses import parse_address
+from quorumkit.collector import short_collections
 from quorumkit.nursery import background_tasks
 from quorumkit.system import STOP_SIGNALS, switch_threads_often
 
 
+@short_collections()
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:

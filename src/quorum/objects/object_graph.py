@@ -154,7 +154,13 @@ def are_only_parts(kind: type, values: list[Any]) -> bool:
     if (names := field_names(kind)) is None or (is_model(kind) and not is_simple_model(kind)):
         return kind in (list, tuple, dict)
     attributes = chain.from_iterable(map(vars, values)) if hasattr(values[0], "__dict__") else ()
-    return set(names).issuperset(attributes)
+    return all(_is_derived(kind, name) for name in set(attributes).difference(names))
+
+
+def _is_derived(kind: type, attribute: str) -> bool:
+    """Return True for a cached property, and for the type that `Box[int]()` notes in its object."""
+    is_cached = isinstance(getattr(kind, attribute, None), cached_property)
+    return is_cached or attribute == "__orig_class__"
 
 
 def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
@@ -226,7 +232,7 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
         for name, part in vars(value).items()
         if name not in (*fields, *local_fields(type(value)))
         and (type(part) in SCALARS or isinstance(part, _DATA) or field_names(part.__class__))
-        and not isinstance(getattr(type(value), name, None), cached_property)
+        and not _is_derived(type(value), name)
     )
 
 

@@ -140,14 +140,23 @@ class ObjectSnapshots:
         column = column_of(schema.project(STATE, encoding.form.plain(state)))
         return digest_of(column, self._recorded(schema))
 
-    def verified_digest(self, state: object, schema: ActiveSchema | None) -> bytes | None:
-        """Return the `digest` if the same pass shows that a snapshot would succeed; else None."""
-        if may_have_shared(state):
-            return None
-        with suppress(Exception), values_only():
-            if column := _verified_column(state, schema, self._exact):
-                return digest_of(column, self._recorded(schema))
-        return None
+    def digest_with_trial(
+        self, state: object, schema: ActiveSchema | None, *, strict: bool
+    ) -> bytes:
+        """Return a byte that is 1 if `take_as_it_is` would succeed, and then the `digest`.
+
+        For most states, one pass gives both.
+        """
+        if not may_have_shared(state):
+            with suppress(Exception), values_only():
+                if column := _verified_column(state, schema, self._exact):
+                    return b"\1" + digest_of(column, self._recorded(schema))
+        digest = self.digest(state, schema)
+        try:
+            self.take_as_it_is(state, schema, strict=strict)
+        except Exception:  # noqa: BLE001 - a real snapshot follows, and reports it
+            return b"\0" + digest
+        return b"\1" + digest
 
     def _recorded(self, schema: ActiveSchema | None) -> Schema:
         return (self.schemas if schema is None else schema.recorded)[STATE]

@@ -349,6 +349,11 @@ class Replicated(StateMachine, Generic[S]):
         """Encode the fields of the active schema, which all releases write alike."""
         return self._snapshots.digest(self.state, self.schema)
 
+    def digest_with_trial(self) -> bytes:
+        """Return a byte that is 1 if `snapshot` would succeed, and then the `state_digest`."""
+        strict = self.version > self.active
+        return self._snapshots.digest_with_trial(self.state, self.schema, strict=strict)
+
     @property
     def digest_format(self) -> bytes:
         """See `StateMachine.digest_format`. It has our schema unless all releases agree."""

@@ -46,12 +46,12 @@ from quorum.objects.running import serving
 from quorum.pending.futures import differs
 from quorum.remote.service import Service
 from quorum.replica.expiry import expire_while_leading
-from quorum.replica.trial_snapshots import try_snapshots
 from quorum.storage import Storage
 from quorum.trio.server import (
     Server,
     call_meters,
     has_state,
+    loop_of,
     open_server,
 )
 from quorumkit.nursery import background_tasks
@@ -473,7 +473,7 @@ async def open_replica(
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
         if not is_simulated():
-            nursery.start_soon(try_snapshots, server, machine)
+            loop_of(server).try_snapshots(machine.digest_with_trial)
         Service(server, links, session.watches).accept_clients()
         with serving(machine.holds):
             yield Replica(session)

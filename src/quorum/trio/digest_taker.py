@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from hashlib import blake2b
 from logging import WARNING
@@ -22,7 +22,7 @@ from typing import Any, Final
 from zlib import crc32
 
 import trio
-from attrs import evolve
+from attrs import define, evolve
 
 from quorum.core.events import Digested
 from quorum.core.extensions.comparison import COMPARE
@@ -65,6 +65,25 @@ QUICK_SECONDS_MAX: Final = 0.01
 _NOOP: Final = bytes([Kind.NOOP])
 
 
+@define
+class Trial:
+    """Notices soon after a command that the state can no longer be saved, or can be saved again.
+
+    The next regular snapshot may be days away, but a digest reads the whole state anyway.
+    """
+
+    read: Callable[[], SnapshotData]
+    """Like `state_digest`, but one more byte comes first: 1 if a snapshot would succeed."""
+    request_snapshot: Callable[[], object]
+    _can_be_saved: bool = True
+
+    def note(self, *, can_be_saved: bool) -> None:
+        """If this outcome is news, request a real snapshot, which reports it."""
+        if can_be_saved != self._can_be_saved:
+            self._can_be_saved = can_be_saved
+            self.request_snapshot()
+
+
 class DigestTaker:
     """Decides when a digest of one state machine is due, and takes one at a time."""
 
@@ -86,6 +105,9 @@ class DigestTaker:
         self._is_needed = is_needed
         self.on_digest: Callable[[Digest], None] | None = None
         """Called with each digest that was computed."""
+        self.trial: Trial | None = None
+        self._running = trio.CancelScope()
+        """The scope of the newest digest outside the event loop."""
         self._nursery: trio.Nursery | None = None
         self._index: Index = 0
         self._stamp = 0
@@ -110,6 +132,11 @@ class DigestTaker:
         self._last_error = ""
         self._is_ordered = False
         """True if the last applied entry is the leader's order to take a digest."""
+
+    @property
+    def awaits_trial(self) -> bool:
+        """True if the state has changed since its last trial."""
+        return self.trial is not None and self._changed
 
     def applied(self, entries: Entries, results: Sequence[Any]) -> None:
         """Note a run that the machine has applied."""
@@ -197,10 +224,10 @@ class DigestTaker:
         """Take a digest of the machine as it is now. Apply nothing until this returns."""
         if self._stamp >= self._due:
             self._due = inf
-        while self._is_ordered and self._ended == inf:  # noqa: ASYNC110 - rare, so no event
-            await trio.sleep(QUICK_SECONDS_MAX)
         if self._ended == inf:
-            return
+            if not self._is_ordered:
+                return
+            self._running.cancel()  # to wait for its end would make all commands wait
         self._taken = self._index
         if self._newest is None or self._changed or self._is_stale:
             await self._compute()
@@ -213,39 +240,47 @@ class DigestTaker:
         nursery = self._nursery
         assert nursery is not None, "`start` comes first"
         self._newest, self._changed, self._ended = None, False, inf
+        self._running = trio.CancelScope()
+        read, hash_of = (self.trial.read, _hash_with_trial) if self.trial else (self._read, _hash)
         began, cpu_began = perf_counter(), thread_time()
         try:
             digest = evolve(self.position(), format=self.encoding())
+            finish = partial(self._finish, self._running, digest, began)
             if self._host.thread is not None:
-                data = await self._host.call(self._read)
-                chunks = cancellable((data,) if isinstance(data, bytes) else data)
-                nursery.start_soon(self._finish, digest, partial(_hash, chunks), began)
+                data = await self._host.call(read)
+                nursery.start_soon(finish, partial(hash_of, cancellable(_chunks(data))))
             elif not self._every and self._machine.is_large():
-                hashed = await self._offloader.run(lambda: _hash(self._read()))
-                nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
-            elif isinstance(data := self._read(), bytes):
-                self._report(digest, _hash(data))
+                hashed = await self._offloader.run(lambda: hash_of(read()))
+                nursery.start_soon(finish, partial(_join, hashed))
+            elif isinstance(data := read(), bytes):
+                self._report(digest, hash_of(data))
                 self._inline_costs.append(thread_time() - cpu_began)
                 self._cost = min(self._inline_costs)
             else:
-                nursery.start_soon(self._finish, digest, partial(_hash, cancellable(data)), began)
+                nursery.start_soon(finish, partial(hash_of, cancellable(data)))
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             self._fail(error)
             self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
 
-    async def _finish(self, digest: Digest, compute: Callable[[], bytes], began: float) -> None:
+    async def _finish(
+        self, scope: trio.CancelScope, digest: Digest, began: float, compute: Callable[[], bytes]
+    ) -> None:
         """Complete a digest in a thread, while commands are applied."""
-        try:
-            self._report(digest, await trio.to_thread.run_sync(compute))
-        except ChildLost as error:
-            self._offloader.stop_forking(error)
-            self._taken, self._ended = 0, -inf
-            return
-        except Exception as error:  # noqa: BLE001 - the machine may raise anything
-            self._fail(error)
-        self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
+        with scope:
+            try:
+                self._report(digest, await _in_thread(compute))
+            except ChildLost as error:
+                self._offloader.stop_forking(error)
+                self._taken, self._ended, self._changed = 0, -inf, True
+                return
+            except Exception as error:  # noqa: BLE001 - the machine may raise anything
+                self._fail(error)
+            self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
 
-    def _report(self, digest: Digest, state: bytes) -> None:
+    def _report(self, digest: Digest, hashed: bytes) -> None:
+        state, trial = hashed[:DIGEST_BYTES], hashed[DIGEST_BYTES:]
+        if self.trial is not None and trial:
+            self.trial.note(can_be_saved=bool(trial[0]))
         self._ended, self._last_error = trio.current_time(), ""
         self._newest = evolve(digest, state=state)
         self._inbox.put(Digested(self._newest, describe_environment()))
@@ -254,6 +289,8 @@ class DigestTaker:
 
     def _fail(self, error: Exception) -> None:
         self._ended = trio.current_time()
+        if self.trial is not None:
+            self.trial.note(can_be_saved=False)
         if self._last_error != (text := f"{error!r:.300}"):
             self._last_error = text
             log_event(
@@ -265,12 +302,30 @@ class DigestTaker:
             )
 
 
+async def _in_thread(compute: Callable[[], bytes]) -> bytes:
+    """Call a function in a thread. After a cancellation, drop its result or its error."""
+    try:
+        return await trio.to_thread.run_sync(compute)
+    finally:
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+
 def _hash(data: SnapshotData) -> bytes:
     """Return the hash of the bytes. It does not depend on how they are split into chunks."""
     hashed = blake2b(digest_size=DIGEST_BYTES)
-    for chunk in (data,) if isinstance(data, bytes) else data:
+    for chunk in _chunks(data):
         hashed.update(chunk)
     return hashed.digest()
+
+
+def _hash_with_trial(data: SnapshotData) -> bytes:
+    """Return the hash of the digest that `Trial.read` has given, and then the trial's byte."""
+    whole = b"".join(_chunks(data))
+    return _hash(whole[1:]) + whole[:1]
+
+
+def _chunks(data: SnapshotData) -> Iterable[bytes]:
+    return (data,) if isinstance(data, bytes) else data
 
 
 def _join(data: SnapshotData) -> bytes:

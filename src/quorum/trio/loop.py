@@ -57,12 +57,13 @@ from quorum.core.snapshots import turn_of
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
 from quorum.machine.command_code import CommandCode
+from quorum.machine.state_machine import SnapshotData
 from quorum.net.link import FindsCluster, Link
 from quorum.pending.futures import MakeError
 from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
-from quorum.trio.digest_taker import DigestTaker
+from quorum.trio.digest_taker import DigestTaker, Trial
 from quorum.trio.full_disk import compact_log
 from quorum.trio.futures import PendingTasks
 from quorum.trio.inbox import Inbox
@@ -175,6 +176,11 @@ class Loop:
             wait_durable=self._wait_durable,
         )
 
+    def try_snapshots(self, digest_with_trial: Callable[[], SnapshotData]) -> None:
+        """Let each digest also show whether the state can be saved; see `Trial`."""
+        if self.digests is not None:
+            self.digests.trial = Trial(digest_with_trial, self.snapshots.request)
+
     # Start and stop.
 
     async def start(self, nursery: trio.Nursery, *, stop: Callable[[], None]) -> None:
@@ -264,6 +270,8 @@ class Loop:
         if statistics.awaits_agreement and self._now() < self._last_behind + patience:
             return False
         if self.recorder is not None and self.recorder.needs_digest:
+            return True
+        if self.digests is not None and self.digests.awaits_trial:
             return True
         return len(statistics.members.everyone) > 1
 

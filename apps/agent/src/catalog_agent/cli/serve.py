@@ -41,6 +41,7 @@ from catalog_agent.exit_status import (
 from catalog_agent.registry import open_agent
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
+from quorumkit.collector import short_collections
 from quorumkit.errors import first_error
 from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, switch_threads_often
 from rumor.errors import RumorError
@@ -139,7 +140,8 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     switch_threads_often()
     run = Run(settings, config)
     try:
-        trio.run(run.serve)
+        with short_collections():
+            trio.run(run.serve)
     except Exception as problem:
         error = first_error(problem)
         if isinstance(error, Failure):
