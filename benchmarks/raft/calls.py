@@ -188,7 +188,7 @@ def routes(missing: Container[str]) -> Iterator[Route]:
 
     def pysyncobj(at: str, *flags: str) -> Side:
         return Side(
-            python_peer("PySyncObj", "pysyncobj_node.py", *flags), at, {**write, "cmd": "store"}
+            python_peer("PySyncObj", "pysyncobj_node", *flags), at, {**write, "cmd": "store"}
         )
 
     def route(name: str, ours: Side, *theirs: Side) -> Route:

@@ -19,14 +19,14 @@ BENCHMARKS = Path(__file__).parents[1]
 OURS = Program("quorum", (sys.executable, str(BENCHMARKS / "node.py")))
 GO_PEERS = ("hashicorp", "etcd")
 PEERS = {
-    "pysyncobj": ("pysyncobj_node.py", "--period=0.001"),
-    "pysyncobj-single": ("pysyncobj_node.py", "--single"),
+    "pysyncobj": ("pysyncobj_node", "--period=0.001"),
+    "pysyncobj-single": ("pysyncobj_node", "--single"),
 }
 
 
-def python_peer(name: str, file: str, *flags: str) -> Program:
+def python_peer(name: str, module: str, *flags: str) -> Program:
     """Return a program in `benchmarks/peers`."""
-    return Program(name, (sys.executable, str(BENCHMARKS / "peers" / file), *flags))
+    return Program(name, (sys.executable, "-m", f"benchmarks.peers.{module}", *flags))
 
 
 def go_peer(name: str) -> Program:

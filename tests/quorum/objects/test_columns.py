@@ -527,9 +527,13 @@ def test_a_class_that_needs_more_than_its_fields_is_refused_at_the_start():
 
 
 def test_keys_that_would_become_one_in_an_upgrade_are_refused():
-    """No item is dropped."""
+    """No item is dropped. A release that only adds a field reads no rows, and so keeps both."""
     old, new = two_releases(Worker, [Worker("a"), Worker("a")])
+    new.restore(old.snapshot())
+    assert len(new.state.by_key) == 2
 
+    wider = dataclasses.make_dataclass("Worker", [("name", str | None)], eq=False)
+    _, new = two_releases(wider, [])
     with pytest.raises(MachineTooOld, match="two keys"):
         new.restore(old.snapshot())
 

@@ -1,11 +1,14 @@
 """What a command has stored can be saved and read, or else the operator learns of it at once."""
 
+import subprocess
+import sys
 from collections import defaultdict, deque
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from pathlib import Path
 from time import monotonic, sleep
 from types import GenericAlias
 from typing import Any, Literal
@@ -21,6 +24,7 @@ from quorum.core.messages import Entries
 from quorum.machine.state_machine import WithoutResult
 from quorum.metrics import ServerCollector
 from quorum.objects.commands import CommandMethod, command_of, encode
+from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, difference
 
 
@@ -54,6 +58,10 @@ class Shop:
     @command
     def place_badly(self, *, supported: bool) -> None:
         self.orders.append(Order(0.5 if supported else object()))  # type: ignore[arg-type]
+
+    @command
+    def mark_last(self) -> None:
+        vars(self.orders[-1])["is_marked"] = True
 
     @command
     def drop_last(self) -> None:
@@ -92,6 +100,10 @@ ANNOTATIONS = [
 def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypatch):
     """It survives a snapshot with the same digest, and reaches a client."""
     monkeypatch.setattr("quorum.objects.commands._ROW_VALUES_MAX", 0)
+    check_that_values_are_kept(annotation, VALUES)
+
+
+def check_that_values_are_kept(annotation, values):
     fields = [("values", GenericAlias(list, annotation), field(default_factory=list))]
     kind = make_dataclass("Holder", fields, bases=(Shop,))
 
@@ -99,13 +111,34 @@ def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypa
 
     whole.__annotations__["return"] = kind
     one, other, query = Replicated(kind()), Replicated(kind()), CommandMethod(whole, "whole")
-    for value in VALUES:
+    for value in values:
         one.state.values = [value]
         other.restore(one.snapshot())
         assert difference(one.state, other.state, DEPTH_MAX) is None
         assert one.state_digest() == other.state_digest()
         answer = query.client_result(query.encode_query_answer(one.state))
         assert difference(one.state, answer, DEPTH_MAX) is None
+
+
+NUMPY_SCRIPT = """
+import numpy as np
+from tests.quorum.objects.test_mismatches import ANNOTATIONS, check_that_values_are_kept
+
+values = [np.mean([1.0, 2.0]), np.float32(0.1), np.float64("nan"), np.int64(3), np.uint8(200)]
+values += [np.True_, np.str_("a"), {"a": [np.int32(1)]}]
+for annotation in [*ANNOTATIONS, float | None]:
+    check_that_values_are_kept(annotation, values)
+"""
+
+
+def test_a_scalar_of_numpy_is_kept_under_each_annotation():
+    """It runs in another process, because NumPy's threads would keep this one from forking."""
+    subprocess.run([sys.executable, "-c", NUMPY_SCRIPT], check=True, cwd=Path(__file__).parents[3])
+
+
+def test_a_client_without_numpy_gets_an_ordinary_number(monkeypatch):
+    monkeypatch.setitem(sys.modules, "numpy", None)
+    assert repr(TolerantForm(float).typed({"~as": ["numpy.float64", 1.5]})) == "1.5"
 
 
 def test_the_order_of_a_set_in_a_list_field_is_not_compared():
@@ -207,6 +240,17 @@ def three_servers(tmp_path):
 def not_saved(servers):
     metrics = (each for server in servers for each in ServerCollector(server).collect())
     return sum(each.samples[0].value for each in metrics if each.name == "quorum_state_not_saved")
+
+
+@pytest.mark.long
+def test_a_lone_server_notices_that_its_state_cannot_be_saved(tmp_path):
+    """It compares no digests, and this state has one, although an attribute would be lost."""
+    with blocking.serve(Shop(), directory=tmp_path) as shop:
+        shop.do(Shop.place, [])
+        shop.do(Shop.mark_last)
+        wait_until(lambda: not_saved([shop.server]))
+        shop.do(Shop.drop_last)
+        wait_until(lambda: not not_saved([shop.server]))
 
 
 @pytest.mark.long

@@ -18,6 +18,7 @@ from quorum import Config, Replicated, SnapshotFailed, command
 from quorum.machine import child_process
 from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
 from quorum.objects.conversion import Form
+from quorum.objects.object_snapshot import ObjectSnapshots
 from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import open_cluster
 
@@ -89,6 +90,32 @@ async def test_a_snapshot_has_no_later_command(forks, monkeypatch, fork):
 
     assert 4 == await snapshot_during_a_command(quick(fork=fork))
     assert fork == len(forks)
+
+
+@pytest.mark.long
+async def test_a_returning_server_makes_no_write_wait_for_a_running_digest(forks, monkeypatch):
+    """The digests that run at its return would never end, so their processes are stopped."""
+    monkeypatch.setattr(child_process, "IDLE_POLLS_MAX", 10_000)
+    monkeypatch.setattr("quorum.trio.digest_taker.REST_COSTS", 0)
+    async with open_cluster(Numbers, check=0) as cluster:
+        leader = (await cluster.leader()).id
+        await cluster.replicas[leader].do(Numbers.add)
+        away = next(name for name in cluster.servers if name != leader)
+        await cluster.stop(away)
+        with monkeypatch.context() as patch, trio.fail_after(60):
+            patch.setattr(ObjectSnapshots, "digest_with_trial", lambda *_, **__: time.sleep(600))
+            forks.clear()
+            await cluster.replicas[leader].do(Numbers.add)
+            while len(forks) < 2:  # noqa: ASYNC110 - there is no event
+                await trio.sleep(0.05)
+        endless = list(forks)
+
+        await cluster.start(away)
+        with trio.fail_after(60):
+            await cluster.replicas[away].do(Numbers.add)
+            while any(map(os.path.exists, (f"/proc/{pid}" for pid in endless))):
+                await cluster.replicas[leader].do(Numbers.add)
+                await trio.sleep(0.05)
 
 
 async def test_heartbeats_continue_without_a_fork(monkeypatch):

@@ -1,0 +1,89 @@
+"""In a process of ours, no garbage collection visits a large state, and nothing leaks for that."""
+
+import subprocess
+import sys
+from textwrap import dedent
+
+import pytest
+
+PRELUDE = """
+import gc, sys
+from quorumkit import collector
+
+# A collection takes as long as it has survivors, so the speed of this machine does not matter.
+visited = []
+def clock():
+    visited.append(len(gc.get_objects()))
+    return 0 if len(visited) % 2 else collector.COLLECTION_SECONDS_MAX * visited[-1] / 50_000
+collector.thread_time = clock
+"""
+
+
+def run(program):
+    """Run it in another process, because a frozen object stays frozen."""
+    line = [sys.executable, "-c", PRELUDE + dedent(program)]
+    done = subprocess.run(line, capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_collection_does_not_grow_with_the_state():
+    run("""
+        with collector.short_collections():
+            state = [[number] for number in range(1_500_000)]
+        assert 0 < max(visited) < 500_000, visited
+    """)
+
+
+def test_replaced_records_and_short_lived_cycles_are_freed():
+    run("""
+        def make_record():
+            cycle = []
+            cycle.append(cycle)
+            return [[]]
+
+        sizes = []
+        with collector.short_collections():
+            for _ in range(8):
+                state = [make_record() for _ in range(100_000)]
+                gc.collect()
+                sizes.append(sys.getallocatedblocks())
+        assert gc.get_freeze_count() > 100_000
+        assert sizes[-1] - sizes[1] < 1000, sizes
+    """)
+
+
+@pytest.mark.long
+def test_connections_that_were_frozen_leave_nothing_behind(tmp_path):
+    """Nor does `serve` touch the collector of an application."""
+    run(f"""
+        import subprocess, time
+        from benchmarks.raft.cluster import free_ports
+        from quorum import blocking
+        from quorum.batteries import Dict
+        from quorumkit.secret import new_secret
+
+        CLIENTS = '''if True:
+            import contextlib, sys
+            from quorum import blocking
+            from quorum.batteries import Dict
+            with contextlib.ExitStack() as stack:
+                for number in range(20):
+                    client = stack.enter_context(blocking.connect(sys.argv[1], secret=sys.argv[2]))
+                    client.do(Dict.put, number, [number])
+                input("connected")
+        '''
+        address, secret = f"127.0.0.1:{{free_ports(1)[0]}}", new_secret()
+        with blocking.serve(Dict(), directory={str(tmp_path)!r}, listen=address, secret=secret):
+            assert not gc.callbacks
+            line = [sys.executable, "-c", CLIENTS, address, secret]
+            with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:
+                assert clients.stdout.read(1)
+                gc.collect()
+                gc.freeze()
+                clients.kill()
+            time.sleep(1)
+            gc.collect()
+            gc.disable()
+            gc.unfreeze()
+            assert (leaked := gc.collect()) < 100, leaked
+    """)
