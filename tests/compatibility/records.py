@@ -59,8 +59,11 @@ class Shop:
 
 
 if __name__ == "__main__":
-    folder = Path(sys.argv[1])
-    with blocking.serve(Shop(), name="a", directory=folder / "stopped") as shop:
+    folder, address = Path(sys.argv[1]), "127.0.0.1:19734"
+    with (
+        blocking.serve(Shop(), directory=folder / "stopped", listen=address),
+        blocking.connect(address) as shop,
+    ):
         shop.do(Shop.fill)
         shop.backup(folder / "backup")
         shop.do(Shop.mismatch)

@@ -2,9 +2,14 @@
 
 import subprocess
 import sys
+import weakref
 from textwrap import dedent
 
 import pytest
+
+from quorum import Replicated
+from quorum.objects.commands import encode
+from tests.quorum.objects.test_mismatches import Shop, last_result
 
 PRELUDE = """
 import gc, sys
@@ -50,6 +55,17 @@ def test_replaced_records_and_short_lived_cycles_are_freed():
         assert gc.get_freeze_count() > 100_000
         assert sizes[-1] - sizes[1] < 1000, sizes
     """)
+
+
+def test_the_result_of_a_failed_command_does_not_keep_the_state_alive():
+    """If that result were a frozen cycle, a state that a snapshot has replaced would leak."""
+    machine = Replicated(Shop())
+    machine.restore(machine.snapshot())
+    replaced = weakref.ref(machine.state)
+    result = last_result(machine, encode(Shop.drop_last))
+    machine.restore(machine.snapshot())
+    assert replaced() is None
+    assert "self.orders.pop()" in str(result.traceback())
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ from contextvars import Context, ContextVar
 from functools import partial
 from logging import WARNING
 from pathlib import Path
-from traceback import format_exception
+from traceback import TracebackException
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from attrs import field, frozen
@@ -299,7 +299,19 @@ class ServerTraceback(Exception):
     @classmethod
     def of(cls, error: BaseException) -> ServerTraceback:
         """Format an exception with its causes."""
-        text, half = "".join(format_exception(error)).rstrip(), TRACEBACK_CHARACTERS_MAX // 2
+        return cls.later(error)()
+
+    @classmethod
+    def later(cls, error: BaseException) -> Callable[[], ServerTraceback]:
+        """Return a function that formats it, and keeps neither the exception nor its frames.
+
+        Those would form a cycle that refers to the whole state; see `quorumkit.collector`.
+        """
+        return partial(cls._format, TracebackException.from_exception(error, lookup_lines=False))
+
+    @classmethod
+    def _format(cls, summary: TracebackException) -> ServerTraceback:
+        text, half = "".join(summary.format()).rstrip(), TRACEBACK_CHARACTERS_MAX // 2
         if len(text) > TRACEBACK_CHARACTERS_MAX:
             text = f"{text[:half]}\n...\n{text[-half:]}"
         return cls("\n" + text.encode(errors="replace").decode())
@@ -375,7 +387,7 @@ class CommandMachine(StateMachine):
         try:
             return self.command(entry)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
-            return Failed(describe(error), traceback=partial(ServerTraceback.of, error))
+            return Failed(describe(error), traceback=ServerTraceback.later(error))
 
 
 def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:

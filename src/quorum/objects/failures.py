@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache
 from io import BytesIO
 from operator import attrgetter
 from types import MemberDescriptorType, new_class
@@ -47,7 +47,7 @@ _MISLEADING: Final = (
 def failure_of(error: Exception) -> Failed:
     """Return the result of a method that has raised this exception; raise it if it is local."""
     reason = describe(error).encode(errors="replace").decode()
-    return Failed(reason, details_of(error), partial(ServerTraceback.of, error))
+    return Failed(reason, details_of(error), ServerTraceback.later(error))
 
 
 def details_for_client(failed: CommandFailed) -> bytes:

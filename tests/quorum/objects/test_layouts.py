@@ -11,7 +11,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import PurePosixPath
 from types import GenericAlias, MappingProxyType, NoneType
-from typing import Any, Literal, NamedTuple, NewType, TypedDict, Union
+from typing import Any, Literal, NamedTuple, NewType, Union
 from uuid import UUID
 
 import attrs
@@ -20,6 +20,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, create_model
+from typing_extensions import TypedDict
 
 from quorum import Replicated, command
 from quorum.objects.active_schema import ActiveSchema, encode_schemas
@@ -113,7 +114,7 @@ def record(style, name, kind, values):
     """Return a class whose second field has a default, and the strategy for its objects."""
     made: Any
     if style == "model":
-        config: Any = {"arbitrary_types_allowed": True, "defer_build": True}
+        config: Any = {"arbitrary_types_allowed": True}
         made = create_model(name, __config__=config, one=(kind, ...), size=(int, 0))
     elif style == "dataclass":
         made = dataclasses.make_dataclass(name, [("one", kind), ("size", int, 0)])
@@ -186,7 +187,7 @@ def test_both_paths_agree_for_values_without_parts(kind, data):
 
 
 @pytest.mark.long
-@settings(max_examples=300, suppress_health_check=list(HealthCheck))
+@settings(max_examples=1500, phases=["generate"], suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_both_paths_agree_for_any_type(data):
     kind, values = data.draw(types())

@@ -97,7 +97,7 @@ async def test_a_returning_server_makes_no_write_wait_for_a_running_digest(forks
     """The digests that run at its return would never end, so their processes are stopped."""
     monkeypatch.setattr(child_process, "IDLE_POLLS_MAX", 10_000)
     monkeypatch.setattr("quorum.trio.digest_taker.REST_COSTS", 0)
-    async with open_cluster(Numbers, check=0) as cluster:
+    async with open_cluster(Numbers) as cluster:
         leader = (await cluster.leader()).id
         await cluster.replicas[leader].do(Numbers.add)
         away = next(name for name in cluster.servers if name != leader)
