@@ -5,23 +5,34 @@ from __future__ import annotations
 from typing import get_args
 
 import pytest
+import trio
 
 import catalog
 import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.rpc.frames import Frame
+from quorum import MachineFailed
+from quorum.cli.app import main
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
-from tests.compatibility.write_samples import SECOND_KEY, SHOPS, open_shop, settings_of
+from tests.compatibility.conftest import unpacked
+from tests.compatibility.write_samples import (
+    SAMPLES,
+    SECOND_KEY,
+    SHOPS,
+    WIRE_SAMPLES,
+    open_shop,
+    settings_of,
+)
 
 
 @pytest.mark.parametrize("name", messages.WIRE)
-def test_messages_are_read_and_written_as_that_release_did(release, name):
-    """So each of the two releases understands the other."""
+def test_messages_are_read_and_written_as_they_were_recorded(name):
+    """So no protocol changes by accident."""
     samples = messages.WIRE[name]
-    recorded = [bytes.fromhex(line) for line in (release / "wire" / name).read_text().split()]
+    recorded = [bytes.fromhex(line) for line in (WIRE_SAMPLES / name).read_text().split()]
 
     assert samples.values == [*map(samples.decode, recorded)]
     assert recorded == [*map(samples.encode, samples.values)]
@@ -38,9 +49,16 @@ def test_each_kind_of_message_has_a_sample():
 
 
 @pytest.mark.parametrize(("name", "kind"), SHOPS.items())
-async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, kind):
+@pytest.mark.parametrize("version", sorted(path.name for path in SAMPLES.iterdir()))
+async def test_a_replica_continues_from_a_snapshot_and_a_journal(version, name, kind, tmp_path):
     """The first sale is in the snapshot, the second one in the journal."""
+    release = unpacked(version, tmp_path)
     assert [*release.glob(f"{name}/snapshot-*")]
+    if version == "0.4":  # it has run other code, and its digests have a format that we lack
+        with pytest.raises(MachineFailed, match="quorum accept"):
+            async with open_shop(release, name):
+                pass
+        assert await trio.to_thread.run_sync(main, ["accept", str(release / name)]) == 0
     async with open_shop(release, name) as shop:
         await shop.do(kind.sell, "fig", 5)
         assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)

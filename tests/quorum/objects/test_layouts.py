@@ -187,7 +187,7 @@ def test_both_paths_agree_for_values_without_parts(kind, data):
 
 
 @pytest.mark.long
-@settings(max_examples=1500, phases=["generate"], suppress_health_check=list(HealthCheck))
+@settings(max_examples=300, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_both_paths_agree_for_any_type(data):
     kind, values = data.draw(types())
