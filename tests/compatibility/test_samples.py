@@ -17,9 +17,7 @@ from quorum.cli.app import main
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
-from tests.compatibility.conftest import unpacked
 from tests.compatibility.write_samples import (
-    SAMPLES,
     SECOND_KEY,
     SHOPS,
     WIRE_SAMPLES,
@@ -49,16 +47,14 @@ def test_each_kind_of_message_has_a_sample():
 
 
 @pytest.mark.parametrize(("name", "kind"), SHOPS.items())
-@pytest.mark.parametrize("version", sorted(path.name for path in SAMPLES.iterdir()))
-async def test_a_replica_continues_from_a_snapshot_and_a_journal(version, name, kind, tmp_path):
+async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, kind):
     """The first sale is in the snapshot, the second one in the journal."""
-    release = unpacked(version, tmp_path)
     assert [*release.glob(f"{name}/snapshot-*")]
-    if version == "0.4":  # it has run other code, and its digests have a format that we lack
-        with pytest.raises(MachineFailed, match="quorum accept"):
-            async with open_shop(release, name):
-                pass
-        assert await trio.to_thread.run_sync(main, ["accept", str(release / name)]) == 0
+    # The file of the class was edited since, and the digests of these releases have another format.
+    with pytest.raises(MachineFailed, match="quorum accept"):
+        async with open_shop(release, name):
+            pass
+    assert await trio.to_thread.run_sync(main, ["accept", str(release / name)]) == 0
     async with open_shop(release, name) as shop:
         await shop.do(kind.sell, "fig", 5)
         assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)

@@ -9,11 +9,13 @@ from quorum.core.extensions import comparison, outvoted
 from quorum.core.raft import Raft
 from quorum.machine import local_errors
 from quorum.objects import object_graph
+from quorum.objects.active_schema import ActiveSchema
 from quorum.trio.offloader import Offloader
 from tests.sabotage.rows import Named, broken
 
 ERRORS = "tests/quorum/machine/test_local_errors.py::"
 SHARED = "tests/quorum/objects/test_shared_objects.py::"
+LAYOUTS = "tests/quorum/objects/test_layouts.py::"
 COLUMNS = "tests/quorum/objects/test_columns.py::"
 COMPARISON = "tests/quorum/trio/test_comparison.py::"
 OUTVOTED = "tests/quorum/core/extensions/test_outvoted.py::"
@@ -56,6 +58,18 @@ def columns_accept_subclasses(patch):
         "quorum.objects.layouts._are_all",
         lambda kind, values: all(isinstance(one, kind) for one in values),
     )
+
+
+@broken(Named(LAYOUTS + "test_an_argument_with_an_attribute_that_is_no_field_is_refused"))
+def every_record_is_proven(patch):
+    """An argument loses an attribute that is no field."""
+    patch.setattr("quorum.objects.layouts.Records.proves", lambda *_: True)
+
+
+@broken(Named(LAYOUTS + "test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest"))
+def columns_drop_new_field(patch):
+    """A snapshot during a rollout loses a value that a command has put into a new field."""
+    patch.setattr(ActiveSchema, "write_column", ActiveSchema.project_column)
 
 
 @broken(

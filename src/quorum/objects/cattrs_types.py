@@ -413,7 +413,9 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
         return moment.replace(tzinfo=_zone(zone[1]), fold=int(zone[2]))
     offset = moment.utcoffset()
-    return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
+    if offset is None or (not offset and name == "UTC"):
+        return moment
+    return moment.replace(tzinfo=timezone(offset, name))
 
 
 def _zone_key(value: datetime | time) -> str | None:

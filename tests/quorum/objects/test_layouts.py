@@ -194,6 +194,11 @@ def test_both_paths_agree_for_any_type(data):
     check_both_paths(GenericAlias(list, kind), data.draw(st.lists(values, min_size=1, max_size=3)))
 
 
+def test_an_ancient_time_keeps_the_name_of_its_zone():
+    """Otherwise a restarted server would have another digest."""
+    check_both_paths(datetime, datetime(26, 1, 1, tzinfo=timezone(timedelta(0), "Z")))
+
+
 # Everyday records take the fast path.
 
 
