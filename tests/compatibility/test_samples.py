@@ -5,12 +5,15 @@ from __future__ import annotations
 from typing import get_args
 
 import pytest
+import trio
 
 import catalog
 import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.rpc.frames import Frame
+from quorum import MachineFailed
+from quorum.cli.app import main
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
@@ -47,6 +50,11 @@ def test_each_kind_of_message_has_a_sample():
 async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, kind):
     """The first sale is in the snapshot, the second one in the journal."""
     assert [*release.glob(f"{name}/snapshot-*")]
+    # The file of the class was edited since, and the digests of these releases have another format.
+    with pytest.raises(MachineFailed, match="quorum accept"):
+        async with open_shop(release, name):
+            pass
+    assert await trio.to_thread.run_sync(main, ["accept", str(release / name)]) == 0
     async with open_shop(release, name) as shop:
         await shop.do(kind.sell, "fig", 5)
         assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)
