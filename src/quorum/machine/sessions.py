@@ -34,6 +34,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import chain
@@ -115,6 +116,10 @@ class _Session:
     def deadline(self) -> int:
         """The session ends as soon as the cluster clock is past this."""
         return self.heard + self.ttl_ms
+
+    def copy(self) -> _Session:
+        """Return a copy. It shares the results, which do not change once they are applied."""
+        return _Session(self.ttl_ms, self.heard, self.below, self.results.copy())
 
     def row(self, key: int) -> Row:
         """Return the session as it is saved."""
@@ -246,6 +251,15 @@ class Sessions(StateMachine):
     def is_large(self) -> bool:
         """See `StateMachine.is_large`."""
         return self.machine.is_large()
+
+    def quick_copy(self) -> Sessions | None:
+        """See `StateMachine.quick_copy`."""
+        if (inside := self.machine.quick_copy()) is None:
+            return None
+        other = copy(self)
+        other.machine = inside
+        other._sessions = OrderedDict((key, each.copy()) for key, each in self._sessions.items())  # noqa: SLF001 - of this class
+        return other
 
     def is_loading(self) -> bool:
         """See `StateMachine.is_loading`."""

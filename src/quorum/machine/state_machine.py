@@ -108,6 +108,14 @@ class StateMachine(ABC):
         """
         return False
 
+    def quick_copy(self) -> StateMachine | None:
+        """Return a copy that later commands do not change, if that takes only milliseconds.
+
+        Where a server cannot fork, a thread then reads this copy of a large state, and commands
+        need not wait. It is only asked for a snapshot or a digest.
+        """
+        return None
+
     def is_loading(self) -> bool:
         """Return True while commands load a new state in pieces, when a snapshot would be wasted.
 

@@ -31,7 +31,7 @@ diverge. The server takes the leader's state instead.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from copy import deepcopy
+from copy import copy, deepcopy
 from functools import cached_property, lru_cache, partial
 from math import inf
 from operator import attrgetter
@@ -412,6 +412,18 @@ class Replicated(StateMachine, Generic[S]):
     def is_large(self) -> bool:
         """See `StateMachine.is_large`."""
         return has_more_values(self.state, INLINE_VALUES_MAX)
+
+    def quick_copy(self) -> Replicated[S] | None:
+        """See `StateMachine.quick_copy`. There is one if nearly all of the state is in tables."""
+        rest = [value for value in outside_tables(self.state) if not _has_fields(value)]
+        if has_more_values(rest, INLINE_VALUES_MAX):
+            return None
+        other = copy(self)
+        try:
+            other.state = deepcopy(self.state)
+        except TypeError:  # an attribute that is no field, such as a lock, cannot be copied
+            return None
+        return other
 
     def restore(self, snapshot: bytes) -> None:
         """Replace the object with one that is decoded from a snapshot."""

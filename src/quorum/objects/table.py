@@ -186,10 +186,11 @@ def _values_of(row: object, attribute: str) -> set[Hashable] | frozenset[Hashabl
 
 def outside_tables(root: object) -> Iterator[Any]:
     """Yield an object and the values of its fields, theirs, and so on, but nothing in a table."""
-    waiting = [root]
+    waiting, seen = [root], set()
     for value in waiting:  # the list grows meanwhile
         yield value
-        if type(value) is not Table:
+        if type(value) is not Table and id(value) not in seen:
+            seen.add(id(value))
             waiting += (getattr(value, name, None) for name in field_names(value.__class__) or ())
 
 

@@ -509,7 +509,7 @@ async def open_replica(
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
         if not is_simulated():
-            loop_of(server).try_snapshots(machine.digest_with_trial)
+            loop_of(server).try_snapshots(lambda outer: outer.machine.digest_with_trial())
         Service(server, links, session.watches).accept_clients()
         with serving(machine.holds):
             yield Replica(session)

@@ -30,7 +30,7 @@ from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, Kind, Sna
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.environment import describe_environment
-from quorum.machine.state_machine import Results, SnapshotData
+from quorum.machine.state_machine import Results, SnapshotData, StateMachine
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader, cancellable
@@ -72,8 +72,8 @@ class Trial:
     The next regular snapshot may be days away, but a digest reads the whole state anyway.
     """
 
-    read: Callable[[], SnapshotData]
-    """Like `state_digest`, but one more byte comes first: 1 if a snapshot would succeed."""
+    read: Callable[[Any], SnapshotData]
+    """Returns a machine's `state_digest` after one more byte: 1 if a snapshot would succeed."""
     request_snapshot: Callable[[], object]
     _can_be_saved: bool = True
 
@@ -241,18 +241,19 @@ class DigestTaker:
         assert nursery is not None, "`start` comes first"
         self._newest, self._changed, self._ended = None, False, inf
         self._running = trio.CancelScope()
-        read, hash_of = (self.trial.read, _hash_with_trial) if self.trial else (self._read, _hash)
+        read, hash_of = (self.trial.read, _hash_with_trial) if self.trial else (_digest_of, _hash)
+        machine = self._machine
         began, cpu_began = perf_counter(), thread_time()
         try:
             digest = evolve(self.position(), format=self.encoding())
             finish = partial(self._finish, self._running, digest, began)
             if self._host.thread is not None:
-                data = await self._host.call(read)
+                data = await self._host.call(partial(read, machine))
                 nursery.start_soon(finish, partial(hash_of, cancellable(_chunks(data))))
             elif not self._every and self._machine.is_large():
-                hashed = await self._offloader.run(lambda: hash_of(read()))
+                hashed = await self._offloader.read_machine(lambda it: hash_of(read(it)), machine)
                 nursery.start_soon(finish, partial(_join, hashed))
-            elif isinstance(data := read(), bytes):
+            elif isinstance(data := read(machine), bytes):
                 self._report(digest, hash_of(data))
                 self._inline_costs.append(thread_time() - cpu_began)
                 self._cost = min(self._inline_costs)
@@ -308,6 +309,10 @@ async def _in_thread(compute: Callable[[], bytes]) -> bytes:
         return await trio.to_thread.run_sync(compute)
     finally:
         await trio.lowlevel.checkpoint_if_cancelled()
+
+
+def _digest_of(machine: StateMachine) -> SnapshotData:
+    return machine.state_digest()
 
 
 def _hash(data: SnapshotData) -> bytes:

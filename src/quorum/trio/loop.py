@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from logging import ERROR, INFO, WARNING
-from typing import assert_never
+from typing import Any, assert_never
 
 import trio
 
@@ -182,7 +182,7 @@ class Loop:
             on_unreadable_call=self.on_unreadable_call,
         )
 
-    def try_snapshots(self, digest_with_trial: Callable[[], SnapshotData]) -> None:
+    def try_snapshots(self, digest_with_trial: Callable[[Any], SnapshotData]) -> None:
         """Let each digest also show whether the state can be saved; see `Trial`."""
         if self.digests is not None:
             self.digests.trial = Trial(digest_with_trial, self.snapshots.request)

@@ -2,20 +2,21 @@
 
 Commands change such a state in place (see `is_large`), so it cannot be read while they run. A
 forked child process has its own copy of the state, so commands can continue in the parent. Where
-forking is switched off or unsafe, a thread reads the original, and no command is applied until the
-thread is done.
+forking is switched off or unsafe, a thread reads the machine's `quick_copy`. If there is none, it
+reads the original, and no command is applied until the thread is done.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from logging import WARNING
 
 import trio
 
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
-from quorum.machine.state_machine import SnapshotData
+from quorum.machine.state_machine import SnapshotData, StateMachine
 
 
 class Offloader:
@@ -35,6 +36,14 @@ class Offloader:
             except OSError as error:
                 self.stop_forking(error)
         return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
+
+    async def read_machine(
+        self, read: Callable[[StateMachine], bytes], machine: StateMachine
+    ) -> SnapshotData:
+        """Like `run`, but use the machine's `quick_copy` rather than making commands wait."""
+        if not (self._fork and can_fork()) and (copy := machine.quick_copy()) is not None:
+            return map(read, [copy])  # the thread that takes the chunks does the work
+        return await self.run(partial(read, machine))
 
     async def collect(self, data: SnapshotData) -> bytes:
         """Wait for all chunks of `run`. Commands may go on. After `ChildLost`, begin again."""

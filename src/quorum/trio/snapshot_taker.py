@@ -131,7 +131,7 @@ class SnapshotTaker:
             if self._host.thread is not None:
                 snapshot = await self._host.call(self._machine.snapshot)
             elif self._machine.is_large():
-                snapshot = await self._offloader.run(partial(snapshot_bytes, self._machine))
+                snapshot = await self._offloader.read_machine(snapshot_bytes, self._machine)
             else:
                 snapshot = self._take_inline()
             data = snapshot if isinstance(snapshot, bytes) else self._chunks(iter(snapshot))

@@ -18,8 +18,10 @@ from hypothesis import strategies as st
 import quorum
 from quorum import Replicated, command
 from quorum.batteries import Table
+from quorum.machine.session_requests import command_request, open_request
 from quorum.objects import listeners
 from quorum.objects.listeners import Listener
+from quorum.objects.replicated_object import INLINE_VALUES_MAX, with_sessions
 from quorum.objects.topics import EVERYTHING, noting_reads
 from quorum.testing import open_cluster
 from tests.quorum.calls.test_releases import NAMES, Cluster
@@ -309,6 +311,49 @@ async def test_a_watch_goes_on_after_a_snapshot_of_the_leader(autojump_clock):
             assert away.server.counters().snapshots_received
             nursery.cancel_scope.cancel()
         await until(lambda: not away._session.machine.listeners)
+
+
+def large_shop():
+    return Shop(Table({key: Order("eva") for key in range(INLINE_VALUES_MAX)}))
+
+
+@pytest.mark.parametrize("method", ["snapshot", "digest_with_trial"])
+async def test_writes_go_on_while_a_server_that_cannot_fork_reads_its_tables(monkeypatch, method):
+    """The thread waits for a write here, and still does not see it."""
+    began, written, sizes, read = Event(), Event(), [], getattr(Replicated, method)
+
+    def read_late(machine):
+        began.set()
+        written.wait(60)
+        sizes.append(len(machine.state.orders))
+        return read(machine)
+
+    _, options = parts()
+    options["config"] = evolve(options["config"], fork=False)
+    monkeypatch.setattr(Replicated, method, read_late)
+    async with (
+        quorum.open_replica("a", large_shop(), **options) as shop,
+        trio.open_nursery() as nursery,
+    ):
+        await shop.do(Shop.close)
+        nursery.start_soon(shop.server.take_snapshot)
+        await until(began.is_set)
+        await shop.do(Shop.write, [(0, None)])
+        written.set()
+        await until(lambda: sizes)
+    assert sizes[0] == INLINE_VALUES_MAX
+
+
+def test_a_copy_has_no_later_command_and_no_later_session():
+    """If it had the result of a command, a replay would skip that. A large list is not copied."""
+    machine = with_sessions(Bazaar())
+    machine.apply(log(open_request(7)))
+    before, copy = machine.snapshot(), machine.quick_copy()
+    calls = quorum.encode(Shop.try_both), quorum.encode(Bazaar.hide, 1)
+    machine.apply(log(*(command_request(7, at + 1, 1, call) for at, call in enumerate(calls))))
+    assert copy is not None
+    assert copy.snapshot() == before != machine.snapshot()
+    assert Replicated(Bazaar(hidden=[0] * INLINE_VALUES_MAX)).quick_copy() is None
 
 
 @frozen
