@@ -54,6 +54,7 @@ def work():
         asyncio.run(client.do(Counter.add))
     else:
         client.do(Counter.add)
+        assert client.inner._token == "kept"
         in_worker(lambda: client.do(Counter.add, 0))
         client.close()
 
@@ -65,7 +66,7 @@ with blocking.open_replica("a", Counter(), storage=storage, links=links, config=
         client = loop.run_until_complete(aio.connect(address).open())
         add = lambda: loop.run_until_complete(client.do(Counter.add))
     else:
-        client = blocking.connect(address).open()
+        client = blocking.connect(address).open().with_token("kept")
         add = lambda: client.do(Counter.add)
     add()
     in_worker(work)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from unittest.mock import AsyncMock
 
 from cbor2 import dumps
 
 from quorum.batteries import containers, sizes
 from quorum.calls.session import Session
-from quorum.objects import listeners
+from quorum.machine import sessions
+from quorum.objects import listeners, table
 from quorum.objects.commands import CommandMethod
+from quorum.remote.gate import Gate
 from quorum.remote.service import Service
 from quorum.trio.loop import Loop
 from tests.sabotage.rows import Named, broken
@@ -19,6 +22,8 @@ SLOW = "tests/quorum/calls/test_slow_calls.py::"
 CLIENT = "tests/quorum/remote/test_client.py::"
 WATCHES = "tests/quorum/calls/test_watches.py::"
 QUERIES = "tests/quorum/calls/test_queries.py::"
+TABLES = "tests/quorum/batteries/test_table.py::"
+GUARDED = "tests/quorum/remote/test_guarded.py::"
 SIZES = "tests/quorum/batteries/test_sizes.py::"
 
 
@@ -75,3 +80,39 @@ def watched_value_taken_for_immutable(patch):
 def commands_applied_during_copy(patch):
     """Commands go on while a thread reads the object."""
     patch.setattr(Loop, "paused", lambda _loop: nullcontext())
+
+
+@broken(Named(TABLES + "test_an_inner_command_is_undone_alone_also_without_a_server"))
+def table_not_undone(patch):
+    """A command that raises keeps its writes to tables."""
+    patch.setattr(table, "on_failure", lambda _undo: None)
+
+
+@broken(Named(TABLES + "test_a_write_waits_for_a_thread_that_builds_an_index"))
+def index_built_during_write(patch):
+    """A thread builds an index while a command writes."""
+    patch.setattr(table._Indexes, "lock", property(lambda _: nullcontext(), lambda *_: None))
+
+
+@broken(Named(TABLES + "test_a_copy_has_no_later_command_and_no_later_session"))
+def copy_shares_sessions(patch):
+    """A snapshot of a copy has the results of later commands."""
+    patch.setattr(sessions._Session, "copy", lambda session: session)
+
+
+@broken(Named(GUARDED + "test_a_denied_write_costs_no_entry"))
+def session_for_anybody(patch):
+    """A client without any right gets a session."""
+    patch.setattr(Gate, "check_session", AsyncMock())
+
+
+@broken(Named(GUARDED + "test_a_server_that_lags_knows_that_a_right_was_taken"))
+def rights_read_without_barrier(patch):
+    """A server checks a write by the rights that it happens to know."""
+    patch.setattr(Gate, "_read", lambda gate, function: gate._server.look(function))
+
+
+@broken(Named(GUARDED + "test_only_an_operator_gets_the_state_or_manages_servers"))
+def anybody_operates(patch):
+    """Each client of a guarded class may take a backup."""
+    patch.setattr(Gate, "check_operator", AsyncMock())
