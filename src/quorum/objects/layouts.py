@@ -71,7 +71,7 @@ class Layout:
             column = self._split(values, verify=is_proven)
         else:
             is_proven = verify and all(map(self.proves, values, repeat([])))
-            column = ["rows", list(map(self.form.plain, values))]
+            column = self._rows(values)
         if verify and not is_proven:
             copies = self.unpack(cbor2.load(Interruptible(dumps(column))), len(values))
             if differ(values, copies, self.depth_max):
@@ -82,9 +82,12 @@ class Layout:
         """Return the values of any kind of column."""
         return list(map(self.form.typed, read_plain(column, size)))
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _split(self, values: list[Any], *, verify: bool) -> Column:  # noqa: ARG002 - a default
         """Return the column of values that fit. With `verify`, their parts are verified."""
-        raise NotImplementedError
+        return self._rows(values)
+
+    def _rows(self, values: list[Any]) -> Column:
+        return ["rows", list(map(self.form.plain, values))]
 
     def _has_only_parts(self, _values: list[Any], /) -> bool:
         """Return whether values that fit come back unchanged if their parts do."""
