@@ -1,5 +1,7 @@
 """Records that 0.5 has stored as rows are read by the layouts that now have columns for them."""
 
+from typing import Any
+
 import pytest
 
 from benchmarks.raft.cluster import free_ports
@@ -13,7 +15,7 @@ from tests.compatibility.records import Shop
 def test_the_records_of_release_0_5_are_loaded_and_saved_again(source, tmp_path):
     directory, expected = unpacked("0.5", tmp_path) / "records" / source, Shop()
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    settings = {"listen": address}
+    settings: dict[str, Any] = {"listen": address}
     expected.fill()
     if source == "stopped":
         expected.mismatch()

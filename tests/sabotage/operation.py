@@ -165,5 +165,5 @@ def every_round_remembered(patch):
 )
 def snapshot_not_verified(patch):
     """Lets a snapshot replace the log without comparing its copy."""
-    for module in ("columns", "object_snapshot"):
+    for module in ("layouts", "object_snapshot"):
         patch.setattr(f"quorum.objects.{module}.differ", lambda *_: False)

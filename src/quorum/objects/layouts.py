@@ -288,7 +288,7 @@ class Optionals(Layout):
 class Lists(Layout):
     """Lists, or tuples of any length."""
 
-    kind: type
+    kind: type[list[Any] | tuple[Any, ...]]
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
@@ -312,7 +312,7 @@ class Lists(Layout):
 class Sets(Layout):
     """Sets have rows, because their `Form` must sort them."""
 
-    kind: type
+    kind: type[set[Any] | frozenset[Any]]
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:

@@ -70,7 +70,7 @@ def _few_orders_are_large(monkeypatch):
 @pytest.mark.parametrize("fork", [True, False])
 async def test_a_large_result_is_encoded_once_outside_the_loop(fork, monkeypatch, tmp_path):
     """The query is known to be quick, so only the size of its result shows the danger."""
-    encode, loop = commands.CommandMethod._encode_checked, (os.getpid(), threading.get_ident())
+    encode, loop = commands.CommandMethod.encode_answer, (os.getpid(), threading.get_ident())
 
     def note_place(*arguments):
         with (tmp_path / "places").open("a") as places:
@@ -83,7 +83,7 @@ async def test_a_large_result_is_encoded_once_outside_the_loop(fork, monkeypatch
         watch = shop.watch(Shop.listing)
         assert await anext(watch) == []
         await shop.do(Shop.add, 50)
-        monkeypatch.setattr(commands.CommandMethod, "_encode_checked", note_place)
+        monkeypatch.setattr(commands.CommandMethod, "encode_answer", note_place)
         assert await shop.read(Shop.listing) == await anext(watch) == ORDERS
     assert (tmp_path / "places").read_text() == "outside outside "
 

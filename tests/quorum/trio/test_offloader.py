@@ -97,7 +97,8 @@ async def test_a_returning_server_makes_no_write_wait_for_a_running_digest(forks
     """The digests that run at its return would never end, so their processes are stopped."""
 
     def open_as_in_production(*arguments, **options):
-        return open_replica(*arguments, **options | {"check": 0})
+        del options["check"]
+        return open_replica(*arguments, **options)
 
     monkeypatch.setattr("quorum.testing.cluster.open_replica", open_as_in_production)
     monkeypatch.setattr(child_process, "IDLE_POLLS_MAX", 10_000)
