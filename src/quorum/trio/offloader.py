@@ -8,7 +8,7 @@ reads the original, and no command is applied until the thread is done.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from logging import WARNING
 
@@ -70,6 +70,11 @@ class Offloader:
 
 def cancellable(chunks: Iterable[bytes]) -> Iterable[bytes]:
     """Yield the chunks in a worker thread; raise `Cancelled` once the waiting task is cancelled."""
-    for chunk in chunks:
-        trio.from_thread.check_cancelled()
-        yield chunk
+    try:
+        for chunk in chunks:
+            trio.from_thread.check_cancelled()
+            yield chunk
+    finally:
+        # This ends a child process. The traceback would keep it until the next garbage collection.
+        if isinstance(chunks, Generator):
+            chunks.close()
