@@ -69,5 +69,5 @@ def peer_host(stream: trio.SocketStream | TlsStream, default: str = "nowhere") -
     """Return the address of the other end, or `default` if the connection has broken."""
     try:
         return plain_host(str(raw_stream(stream).socket.getpeername()[0]))
-    except OSError:
+    except (OSError, IndexError):  # the other end of a Unix socket has no name
         return default
