@@ -13,6 +13,7 @@ from tests.compatibility.records import Shop
 
 @pytest.mark.parametrize("source", ["stopped", "backup"])
 def test_the_records_of_release_0_5_are_loaded_and_saved_again(source, tmp_path):
+    """The directory also has a value that does not match its annotation."""
     directory, expected = unpacked("0.5", tmp_path) / "records" / source, Shop()
     address = f"127.0.0.1:{free_ports(1)[0]}"
     settings: dict[str, Any] = {"listen": address}

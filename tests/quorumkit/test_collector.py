@@ -32,6 +32,7 @@ def run(program):
 
 
 def test_a_collection_does_not_grow_with_the_state():
+    """None visits even a third of the final state."""
     run("""
         with collector.short_collections():
             state = [[number] for number in range(1_500_000)]
@@ -40,6 +41,7 @@ def test_a_collection_does_not_grow_with_the_state():
 
 
 def test_replaced_records_and_short_lived_cycles_are_freed():
+    """The memory stays level while a frozen state is replaced again and again."""
     run("""
         def make_record():
             cycle = []

@@ -21,9 +21,9 @@ from tests.simulation.api.world import World
 
 @pytest.mark.long
 def test_no_guarantee_is_broken():
-    """Each procedure runs three times, and the faults really strike."""
+    """Each procedure runs five times, and the faults really strike."""
     counts: Counter[str] = Counter()
-    for seed in range(3 * len(SCENARIOS)):
+    for seed in range(5 * len(SCENARIOS)):
         report = run(seed)
         assert report.violation is None, f"seed {seed}: {report.violation}"
         counts += report.counts

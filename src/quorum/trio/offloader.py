@@ -9,6 +9,7 @@ thread is done.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from inspect import isgenerator
 from logging import WARNING
 
 import trio
@@ -61,6 +62,11 @@ class Offloader:
 
 def cancellable(chunks: Iterable[bytes]) -> Iterable[bytes]:
     """Yield the chunks in a worker thread; raise `Cancelled` once the waiting task is cancelled."""
-    for chunk in chunks:
-        trio.from_thread.check_cancelled()
-        yield chunk
+    try:
+        for chunk in chunks:
+            trio.from_thread.check_cancelled()
+            yield chunk
+    finally:
+        # A child process would otherwise run on until the garbage collector finds its chunks.
+        if isgenerator(chunks):
+            chunks.close()

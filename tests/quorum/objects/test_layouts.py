@@ -175,6 +175,7 @@ def check_both_paths(kind, value):
 
 
 def test_each_class_of_the_table_is_tried():
+    """A class cannot get a layout without a strategy for its values."""
     assert ATOMS.keys() <= LEAVES.keys()
 
 
@@ -182,6 +183,7 @@ def test_each_class_of_the_table_is_tried():
 @settings(max_examples=30)
 @given(data=st.data())
 def test_both_paths_agree_for_values_without_parts(kind, data):
+    """What is proven also arrives, and columns have the values and the digest of rows."""
     values = data.draw(st.lists(mostly(LEAVES[kind]), min_size=1, max_size=3))
     check_both_paths(GenericAlias(list, kind), values)
 
@@ -190,6 +192,7 @@ def test_both_paths_agree_for_values_without_parts(kind, data):
 @settings(max_examples=300, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_both_paths_agree_for_any_type(data):
+    """Containers, unions and records are nested up to three levels deep."""
     kind, values = data.draw(types())
     check_both_paths(GenericAlias(list, kind), data.draw(st.lists(values, min_size=1, max_size=3)))
 
@@ -261,6 +264,7 @@ def machine_of(kind):
     ids=["dataclass", "model", "frozen"],
 )
 def test_everyday_records_are_never_compared_with_a_copy(make, count, monkeypatch):
+    """That holds for snapshots, digests, arguments and results."""
     values = [make() for _ in range(count)]
     method, machine = method_of(type(values[0])), machine_of(type(values[0]))
 
@@ -282,6 +286,7 @@ def test_everyday_records_are_never_compared_with_a_copy(make, count, monkeypatc
 
 
 def test_a_cached_property_keeps_a_state_on_the_fast_path(monkeypatch):
+    """It is computed again after a restore, as the indexes of a table are."""
     columns, one = Columns(Order), order()
     assert one.first_tag == "a"
     monkeypatch.setattr("quorum.objects.layouts.differ", None)
@@ -289,6 +294,7 @@ def test_a_cached_property_keeps_a_state_on_the_fast_path(monkeypatch):
 
 
 def test_an_argument_with_an_attribute_that_is_no_field_is_refused():
+    """The classes of its fields alone would prove it."""
     one = order()
     one.discount = 5
     with pytest.raises(TypeError, match="discount` would be lost"):
@@ -296,6 +302,7 @@ def test_an_argument_with_an_attribute_that_is_no_field_is_refused():
 
 
 def test_a_frozen_row_keeps_what_its_class_would_now_refuse_or_change():
+    """A converter still chooses the class of an equal value."""
     row = Form(Service).typed({"name": "", "tags": ["b", "a"], "meta": {}, "check": None})
     assert (row.name, row.tags, type(row.meta)) == ("", ("b", "a"), MappingProxyType)
 
@@ -311,6 +318,7 @@ def with_priority(kind):
 
 @pytest.mark.parametrize("kind", [Order, OrderModel])
 def test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest(kind):
+    """A value in the new field is saved, but is not compared yet."""
     old, new = machine_of(kind | None), machine_of(with_priority(kind) | None)
     old.schema = ActiveSchema(encode_schemas(old.schemas), old.schemas)
     old.state.rows = [None, order(kind, note=None), *(order(kind) for _ in range(BLOCK))]
@@ -327,6 +335,7 @@ def test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest(kind):
 
 
 def test_a_client_of_another_release_reads_an_answer_in_columns():
+    """It ignores a new field, and refuses another type."""
     newer = with_priority(Order)
     answer = method_of(newer).encode_query_answer([order(newer, priority=1)] * 200)
     assert answer.count(b"total") == 1

@@ -137,6 +137,7 @@ def test_a_scalar_of_numpy_is_kept_under_each_annotation():
 
 
 def test_a_client_without_numpy_gets_an_ordinary_number(monkeypatch):
+    """Only the servers need the libraries that the commands use."""
     monkeypatch.setitem(sys.modules, "numpy", None)
     assert repr(TolerantForm(float).typed({"~as": ["numpy.float64", 1.5]})) == "1.5"
 
