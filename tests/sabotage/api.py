@@ -98,7 +98,7 @@ def api_versions_used_twice(patch):
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=130))
+@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress|Fencing", skipped=130))
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""
 
