@@ -1,7 +1,7 @@
 """Servers and a client that talk over Unix sockets: a transport of your own, as a `Link`.
 
-Everything above the link stays as it is: commands that are applied once, snapshots, locks and
-clients. The permissions of the folder keep strangers out.
+It shows a link on streams, and one that carries clients. For a broker, or for any slow carrier,
+begin with `bus_link.py` instead. The permissions of the folder keep strangers out.
 
 Prints:
     the counter is 3

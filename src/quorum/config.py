@@ -30,7 +30,6 @@ class Tuning:
         snapshot_entries: also take a snapshot after each so many entries. In a simulation no log is
             expensive to apply, and this makes snapshots happen at known indexes.
         entries_max: entries in one AppendEntries message.
-        message_bytes_max: payload bytes in one AppendEntries message. A larger entry is sent alone.
         inflight_max: AppendEntries messages without a reply that a leader sends to one follower.
         inflight_bytes_max: payload bytes without a reply that a leader sends to one follower. One
             message is always allowed.
@@ -49,7 +48,6 @@ class Tuning:
     snapshot_entries: int | None = None
     thrifty_after: int = 64
     entries_max: int = 1024
-    message_bytes_max: int = 1 << 20
     inflight_max: int = 16
     inflight_bytes_max: int = 16 << 20
     uncommitted_bytes_max: int = 64 << 20
@@ -101,6 +99,8 @@ class Config:
             should exceed `snapshot_bytes`, which a restart applies again.
         command_bytes_max: size of one command, at most 64 MiB. A larger one raises `ValueError`.
             An agent of `catalog` needs at least 2 MiB.
+        message_bytes_max: size up to which commands share one message between servers. A larger
+            command is sent alone. Lower it for a link that limits or often loses large messages.
         snapshot_bytes: size of the applied entries after which a snapshot is taken at the latest.
             Usually one is taken sooner: when applying them again would make a restart slow.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little
@@ -125,6 +125,7 @@ class Config:
     commit_delay: float = 0.005
     unapplied_bytes_max: int = 512 << 20
     command_bytes_max: int = 8 << 20
+    message_bytes_max: int = 1 << 20
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
     catch_up_bytes_max: int = 1 << 30

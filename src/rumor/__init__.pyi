@@ -51,6 +51,8 @@ from rumor.trio.opening import open_agent as open_agent
 from rumor.trio.polls import Poll as Poll
 from rumor.trio.polls import Question as Question
 from rumor.trio.polls import Response as Response
+from rumor.trio.ports import OpenPort as OpenPort
+from rumor.trio.ports import Port as Port
 from rumor.trio.statistics import AgentStatistics as AgentStatistics
 from rumor.trio.subscription import Subscription as Subscription
 from rumor.trio.view import AgentEvent as AgentEvent

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorum.core import forwarding, raft, replication
+from quorum.core import forwarding, raft
 from quorum.core.roles import on_part_received
 from tests.sabotage.rows import Scenario, Seeds, broken
 
@@ -42,15 +42,3 @@ def contact_with_former_leader(patch):
         state.leader_server_id = known
 
     patch.setattr(forwarding, "on_forward_reply", sabotaged)
-
-
-@broken(Scenario("reads", "a_read_just_after_an_election_waits_for_no_heartbeat"))
-def commit_told_beyond_the_message(patch):
-    """A commit index counts as told, although the heartbeat named an earlier entry."""
-    send = replication._send_heartbeat
-
-    def sabotaged(state, name, peer):
-        send(state, name, peer)
-        peer.commit = state.commit
-
-    patch.setattr(replication, "_send_heartbeat", sabotaged)

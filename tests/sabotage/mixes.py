@@ -21,6 +21,14 @@ CRASHES = Faults(
 PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.3, drift=0.1)
 """Leaders that sleep, and wake up believing that they lead."""
 
+NARROW_LINKS = {
+    "faults": Faults(
+        timed=("crash", "partition", "slow disk"), loss=0.02, duplicate=0.1, bandwidth=10_000
+    ),
+    "config": Config(),
+}
+"""Options of `run` for links on which a few missed entries take longer than a heartbeat."""
+
 PLAIN = Config(tuning=Tuning(pre_vote=False, check_quorum=False))
 """Raft as in the paper: a leader that was cut off goes on believing that it leads."""
 

@@ -105,6 +105,14 @@ def bootstrap_without_search(patch):
     patch.setattr(TcpLinks, "find_cluster", find_nothing)
 
 
+@broken(
+    Named("tests/quorum/replica/test_own_parts.py::test_a_sole_founder_with_a_new_disk_rejoins")
+)
+def bootstrap_without_listening(patch):
+    """On a link of the user's own, a founder with an empty disk does not wait for its cluster."""
+    patch.setattr("quorum.trio.loop.SEARCH_TIMEOUTS", 0)
+
+
 WIPED = "test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_down"
 
 

@@ -14,8 +14,8 @@ from quorum.core.progress import Mode, Progress
 from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.machine.state_machine import CommandMachine, Failed
-from tests.sabotage.mixes import CHANGES, CRASHES, INSTANT, LOGS
-from tests.sabotage.rows import CrashPoints, Named, Orders, Seeds, broken
+from tests.sabotage.mixes import CHANGES, CRASHES, INSTANT, LOGS, NARROW_LINKS
+from tests.sabotage.rows import CrashPoints, Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_replication.py::"
@@ -360,3 +360,45 @@ def raising_command_ends_the_run(patch):
         return results
 
     patch.setattr(CommandMachine, "apply", sabotaged)
+
+
+@broken(Seeds("Bounded traffic", NARROW_LINKS))
+def probe_repeated_at_each_heartbeat(patch):
+    """A leader sends its probe again at each heartbeat, until the follower has answered."""
+    check_timers, sent = Raft._check_timers, Progress.sent
+
+    def unpause(raft):
+        check_timers(raft)
+        for peer in raft._state.peers.values():
+            peer.paused = peer.paused and not raft._state.beat
+
+    def stay(peer, last, size):
+        sent(peer, peer.next - 1 if peer.mode is Mode.PROBE else last, size)
+
+    patch.setattr(Raft, "_check_timers", unpause)
+    patch.setattr(Progress, "sent", stay)
+
+
+@broken(Seeds("Bounded traffic", NARROW_LINKS))
+def probe_repeated_at_each_rejection(patch):
+    """A leader sends its probe again for each rejection of a message from before that probe."""
+    handle = replication.on_append_reply
+
+    def sabotaged(state, *arguments):
+        for peer in state.peers.values():
+            peer.stale_round = -1
+        handle(state, *arguments)
+
+    patch.setattr(replication, "on_append_reply", sabotaged)
+
+
+@broken(Scenario("forwarding", "a_refused_command_is_not_appended_by_a_very_late_copy"))
+def old_forwards_forgotten(patch):
+    """A leader takes a forwarded request for new if many others came after its first copy."""
+    forget = forwarding._forget_oldest
+
+    def sabotaged(state):
+        forget(state)
+        state.forgotten_forwards.clear()
+
+    patch.setattr(forwarding, "_forget_oldest", sabotaged)

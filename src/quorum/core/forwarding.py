@@ -14,8 +14,12 @@ from quorum.core.messages import Forward, ForwardReply, Index, Kind, NodeId
 from quorum.core.state import Asked, State
 
 SEEN_FORWARDS_MAX = 10_000
-"""The number of forwarded requests that a leader remembers in order to drop duplicates. A
-duplicate that arrives after more requests than this, in the same term, is appended again."""
+"""The number of forwarded requests that a leader remembers one by one, in order to drop duplicates.
+Of the older ones it keeps the highest ID in each series, for as many series."""
+
+SERIES_LENGTH = 1 << 32
+"""A follower's request IDs count up from a random number at each start. So those with the same
+quotient by this length, a series, come from one process, and the lower one is the older one."""
 
 
 def forward(state: State, leader: NodeId, event: Proposed) -> None:
@@ -48,13 +52,24 @@ def _send(
 
 
 def note_received(state: State, sender: NodeId, message: Forward) -> bool:
-    """Remember a follower's request; return whether it has arrived before."""
-    if (sender, message.context) in state.seen_forwards:
+    """Remember a follower's request; return whether it may have arrived before."""
+    context = message.context
+    forgotten = state.forgotten_forwards.get((sender, context // SERIES_LENGTH), -1)
+    if context <= forgotten or (sender, context) in state.seen_forwards:
         return True
-    state.seen_forwards[sender, message.context] = None
+    state.seen_forwards[sender, context] = None
     if len(state.seen_forwards) > SEEN_FORWARDS_MAX:
-        del state.seen_forwards[next(iter(state.seen_forwards))]
+        _forget_oldest(state)
     return False
+
+
+def _forget_oldest(state: State) -> None:
+    sender, context = next(iter(state.seen_forwards))
+    del state.seen_forwards[sender, context]
+    forgotten, series = state.forgotten_forwards, (sender, context // SERIES_LENGTH)
+    forgotten[series] = max(context, forgotten.pop(series, -1))
+    if len(forgotten) > SEEN_FORWARDS_MAX:
+        del forgotten[next(iter(forgotten))]
 
 
 def on_forward(state: State, sender: NodeId, message: Forward) -> None:
@@ -95,7 +110,10 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
     if asked is None:
         return
     (tag,) = asked.tags
-    if reply.first is None:
+    if reply.refusal == Refusal.NOT_LEADER.name:
+        # It may have appended another copy of the request while it led, and forgotten that since.
+        state.refuse(tag, Refusal.UNKNOWN)
+    elif reply.first is None:
         state.refuse(tag, Refusal[reply.refusal], reply.detail)
     elif reply.first <= state.applying:
         # The entry was applied before the answer came, so its result is gone.

@@ -17,7 +17,16 @@ from itertools import pairwise
 
 from attrs import define, field
 
-from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term, read_version
+from quorum.core.messages import (
+    Entries,
+    Index,
+    Kind,
+    Members,
+    SnapshotMark,
+    Term,
+    message_bytes,
+    read_version,
+)
 
 
 @define(init=False)
@@ -157,9 +166,9 @@ class Log:
         return sum(map(len, self._payloads[start - self.first : stop - self.first]))
 
     def fit(self, start: Index, entries_max: int, bytes_max: int) -> Index:
-        """Return the end of the longest run from `start` within both limits (at least 1 entry)."""
+        """Return the end of a run from `start` whose message keeps both limits, or of one entry."""
         stop = min(self.last_index + 1, start + entries_max)
-        while stop - start > 1 and self.size(start, stop) > bytes_max:
+        while stop - start > 1 and message_bytes(stop - start, self.size(start, stop)) > bytes_max:
             stop = start + (stop - start) // 2
         return stop
 

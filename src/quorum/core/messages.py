@@ -45,6 +45,10 @@ ENTRIES_MAX = 1 << 20
 MEMBERS_BYTES_MAX = 1 << 16
 """The size limit of a configuration, enough for hundreds of servers with their addresses."""
 
+MESSAGE_HEAD_BYTES = 80
+ENTRY_HEAD_BYTES = 29
+"""The most that the wire format adds to the payloads: for a message, and for each entry."""
+
 NO_VERSION = 0
 """The version that a follower reports while it needs the leader's state (`extensions.repair`)."""
 
@@ -149,6 +153,11 @@ class Entries:
             self.kinds[low:high],
             self.payloads[low:high],
         )
+
+
+def message_bytes(entries: int, payload_bytes: int) -> int:
+    """Return the largest encoded size of an AppendEntries or a Forward with so many entries."""
+    return MESSAGE_HEAD_BYTES + entries * ENTRY_HEAD_BYTES + payload_bytes
 
 
 def read_version(payload: bytes) -> int:
@@ -473,7 +482,7 @@ class ForwardReply:
     context: int
     first: Index | None
     refusal: str = ""
-    """Why nothing was written: the name of a `quorum.core.effects.Refusal`."""
+    """Why this copy of the request was not written: the name of a `Refusal`."""
     detail: str = ""
     """See `quorum.core.effects.Refuse`."""
 

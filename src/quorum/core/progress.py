@@ -58,7 +58,7 @@ class Progress:
     last_request: float = float("-inf")
     """The time at which the peer last sent a read or a command of its callers (see `thrift`)."""
     paused: bool = False
-    """PROBE: a message is on its way; the next one waits for the answer or the heartbeat."""
+    """PROBE: a message is on its way; the next waits for an answer to it, or to a heartbeat."""
     inflight: deque[tuple[Index, int]] = field(factory=deque)
     """REPLICATE: the last index of each message that is not answered yet, and its bytes."""
     inflight_bytes: int = 0
@@ -74,8 +74,9 @@ class Progress:
     """The `StateMachine.release` that the peer has reported with its version."""
     snapshot: Index = 0
     """The index of the last snapshot that was sent to the peer; 0 once the peer has caught up."""
-    snapshot_round: int = -1
-    """The round in which that snapshot arrived. Rejections up to this round are out of date."""
+    stale_round: int = -1
+    """The round in which the last rejection or snapshot was handled. Further rejections up to this
+    round are out of date, and would only make the leader send the same entries twice."""
     is_outvoted: bool | None = None
     """True if the follower says that its state is wrong or missing; None until it has said."""
     state_needed_at: Index = 0
@@ -111,8 +112,8 @@ class Progress:
 
     def sent(self, last: Index, size: int) -> None:
         """Record that `size` bytes of entries up to `last` were sent."""
+        self.next = last + 1
         if self.mode is _REPLICATE:
-            self.next = last + 1
             self.inflight.append((last, size))
             self.inflight_bytes += size
         else:

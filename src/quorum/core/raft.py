@@ -101,7 +101,6 @@ from quorum.core.messages import (
     VoteReply,
     read_version,
 )
-from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received, withdraw
 from quorum.core.state import Difference, State
 from quorumkit.contract import HALF_DONE, ROUNDING, foreign, invalid_time, refuse_foreign
@@ -447,9 +446,6 @@ class Raft:
                 comparison.exchange_if_due(state)
                 redundancy.review_if_due(state)
                 lease.update_length(state)
-            for peer in state.peers.values():
-                # A probe that is still unanswered at a heartbeat may be lost, so allow another one.
-                peer.paused = peer.paused and peer.mode is not Mode.PROBE
 
     def _act(self) -> None:
         """Emit the effects for all events of this step."""

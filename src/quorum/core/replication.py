@@ -3,7 +3,8 @@
 At the end of each step, the leader sends the new entries to every follower whose window has room,
 in parallel with its own disk write. It does not wait for the replies to earlier messages. When a
 follower rejects a message, the leader searches for the last entry that both logs share (probing),
-and goes back a whole term with each attempt.
+and goes back a whole term with each attempt. Entries are sent again only after a rejection, never
+because time has passed: on a slow link the first copy may still be on its way.
 
 The follower applies the rules of Figure 2's "AppendEntries RPC" in order, and acknowledges entries
 only when they are durable.
@@ -157,15 +158,13 @@ def on_append_reply(
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):
                 peer.match_round = state.round
-                if peer.can_learn(state.commit):  # the others committed its probe without it
-                    _schedule_commit_notice(state)
             if peer.mode is Mode.SNAPSHOT and peer.match + 1 >= state.log.first:
                 peer.skip_snapshot()
             membership.watch_learner(state, sender, peer)
     elif (
         peer.mode is Mode.SNAPSHOT
         or reply.hint_index < peer.match
-        or reply.round <= peer.snapshot_round
+        or reply.round <= peer.stale_round
     ):
         pass  # a stale, reordered reply
     elif reply.hint_index < peer.next - 1 or peer.next < state.log.first:
@@ -173,6 +172,7 @@ def on_append_reply(
         # whole terms: both sides skip entries that cannot match. This also covers lost entries that
         # were compacted before a heartbeat could detect the loss.
         peer.probe(state.log.last_within(reply.hint_index, reply.hint_term) + 1)
+        peer.stale_round = state.round
 
 
 def advance_commit(state: State) -> None:
@@ -188,11 +188,7 @@ def advance_commit(state: State) -> None:
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
         state.commit = index
-        _schedule_commit_notice(state)
-
-
-def _schedule_commit_notice(state: State) -> None:
-    state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
+        state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
 
 
 def replicate(state: State) -> None:
@@ -231,26 +227,32 @@ def _all_know_commit(state: State) -> bool:
 
 
 def _any_peer_lags(state: State) -> bool:
-    last, tuning = state.log.last_index, state.config.tuning
+    last = state.log.last_index
     for peer in state.recipients.values():
-        if peer.next <= last and peer.ready(tuning.inflight_max, tuning.inflight_bytes_max):
+        if peer.next <= last and _takes_entries(state, peer):
             return True
     return False
+
+
+def _takes_entries(state: State, peer: Progress) -> bool:
+    """Return whether the peer's window has room. A silent peer gets only heartbeats."""
+    tuning = state.config.tuning
+    is_silent = state.now - peer.contact >= state.config.election_timeout
+    return not is_silent and peer.ready(tuning.inflight_max, tuning.inflight_bytes_max)
 
 
 def _send_entries(
     state: State, name: NodeId, peer: Progress, runs: dict[Index, AppendEntries]
 ) -> None:
-    log, tuning = state.log, state.config.tuning
-    messages_max, bytes_max = tuning.inflight_max, tuning.inflight_bytes_max
-    while peer.next <= log.last_index and peer.ready(messages_max, bytes_max):
+    log, config = state.log, state.config
+    while peer.next <= log.last_index and _takes_entries(state, peer):
         message = runs.get(peer.next)
         if message is None:
             previous_term = log.term_at(peer.next - 1)
             if previous_term is None:
                 _send_snapshot(state, name, peer)
                 return
-            stop = log.fit(peer.next, tuning.entries_max, tuning.message_bytes_max)
+            stop = log.fit(peer.next, config.tuning.entries_max, config.message_bytes_max)
             run = state.cut(peer.next, stop)
             message = runs[peer.next] = _append_entries(state, previous_term, run)
         state.send(name, message)
@@ -282,10 +284,9 @@ def _append_entries(state: State, previous_term: Term, run: Entries) -> AppendEn
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
     """Send the snapshot that has replaced the entries that the peer needs (§7).
 
-    If the peer is silent, or still receives an earlier snapshot, try again at the next heartbeat.
+    If the peer still receives an earlier snapshot, try again at the next heartbeat.
     """
-    is_silent = state.now - peer.contact >= state.config.election_timeout
-    if name in state.sending or is_silent:
+    if name in state.sending:
         peer.paused = True
         return
     mark = state.log.mark

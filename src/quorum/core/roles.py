@@ -50,6 +50,7 @@ def _step_down(state: State) -> None:
     state.holders = {}
     state.thrift = Thrift()
     state.seen_forwards.clear()
+    state.forgotten_forwards.clear()
     state.beat = False
     state.heartbeat_deadline = state.commit_notice = float("inf")
     state.uncommitted_bytes = 0

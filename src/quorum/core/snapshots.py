@@ -170,5 +170,5 @@ def on_snapshot_sent(state: State, event: SnapshotSent) -> None:
     peer = state.peers.get(event.to)
     if peer is not None and peer.mode is Mode.SNAPSHOT:
         peer.probe(event.mark.index + 1 if event.ok else peer.match + 1)
-        peer.snapshot_round = state.round if event.ok else -1
+        peer.stale_round = state.round
         peer.paused = not event.ok  # after a failure the next heartbeat is soon enough

@@ -297,6 +297,8 @@ class State:
     """Follower: the `Forward` requests that the leader has not answered, by request ID."""
     seen_forwards: dict[tuple[NodeId, int], None] = field(factory=dict)
     """Leader: the requests that followers forwarded in this term, oldest first."""
+    forgotten_forwards: dict[tuple[NodeId, int], int] = field(factory=dict)
+    """Leader: the highest request ID that has left `seen_forwards`, by follower and series."""
 
     # Snapshots
     snapshotting: bool = False

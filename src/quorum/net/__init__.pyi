@@ -1,4 +1,3 @@
 from quorum.net.link import CarriesClients as CarriesClients
-from quorum.net.link import FindsCluster as FindsCluster
 from quorum.net.link import Link as Link
 from quorum.net.link import Receiver as Receiver

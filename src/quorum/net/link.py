@@ -6,6 +6,7 @@ drops messages when its queue is full. Snapshots use a separate, acknowledged tr
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, runtime_checkable
 
@@ -40,11 +41,16 @@ class Receiver(Protocol):
         ...
 
     def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
-        """Report progress of a large message; see `quorum.core.events.PartReceived`."""
+        """Report that a large message from or to this peer, with this server ID, makes progress.
+
+        If a message can take longer than an election timeout, both ends must call this meanwhile,
+        because heartbeats wait behind it. Never call it for a message of up to a kilobyte: each
+        call also puts off the repetition of lost requests.
+        """
         ...
 
     def stopped(self, peer: NodeId) -> None:
-        """Report that a peer's process ended; see `quorum.core.events.PeerStopped`."""
+        """Report that a peer's process has ended, if you know. It only speeds up an election."""
         ...
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
@@ -67,17 +73,30 @@ class Link(Protocol):
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Carry messages until cancelled. Report `started` once peers can reach this server."""
+        """Carry messages until cancelled.
+
+        Report `started` only when peers can reach this server, because a founder with an empty disk
+        then begins to listen for its cluster. Drop the messages that a broker has kept from before
+        this call: those of a deleted cluster would keep a new one from forming.
+        """
         ...
 
     def send(self, sends: Sequence[Send]) -> None:
-        """Send messages in order for each peer, and drop those without room. Never blocks."""
+        """Send messages in order for each peer, and drop those without room. Never blocks.
+
+        Each carries the present `Receiver.identity`. Its size is bounded only by
+        `Config.message_bytes_max` and `Config.command_bytes_max`, so cut it into frames if needed.
+        """
         ...
 
     async def send_snapshot(
         self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
     ) -> None:
-        """Deliver a snapshot; raise `OSError` or `ProtocolError` if it may not have arrived."""
+        """Deliver a snapshot; raise `OSError` or `ProtocolError` if it may not have arrived.
+
+        The other end passes `message` to `Receiver.received`, and the bytes to `receive_snapshot`.
+        Return when `snapshot_received` has returned there. Give up if the peer falls silent.
+        """
         ...
 
     def learn(self, peer: NodeId, address: str) -> None:
@@ -85,17 +104,19 @@ class Link(Protocol):
         ...
 
 
-@runtime_checkable
-class FindsCluster(Protocol):
-    """An optional interface of a `Link` that keeps a server from bootstrapping a second cluster."""
+class FindsCluster(ABC):
+    """The base of our own links, which can ask their peers whether a cluster exists.
 
+    With any other link, the server waits for calls of that cluster (`quorum.trio.loop`).
+    """
+
+    @abstractmethod
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
         """Return a peer that belongs to a cluster, and that cluster's ID; None if there is none.
 
         It is called once, while `run` runs, on a server with an empty log and these founding
         voters. The server starts no election until it returns.
         """
-        ...
 
 
 @runtime_checkable

@@ -19,7 +19,7 @@ from quorum.core.extensions.lineage import check_clusters
 from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
 from quorum.errors import QuorumError, WrongCluster
 from quorum.log import log_event
-from quorum.net.link import Receiver
+from quorum.net.link import FindsCluster, Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 
 BOOTSTRAP_WAIT = 1.5
@@ -75,7 +75,7 @@ class MemoryNetwork:
         return link
 
 
-class MemoryLink:
+class MemoryLink(FindsCluster):
     """One server's end of a `MemoryNetwork`."""
 
     def __init__(self, network: MemoryNetwork, id: NodeId) -> None:

@@ -49,7 +49,7 @@ from quorum.net.connection import (
 )
 from quorum.net.framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net.identities import OwnIdentity, Sender
-from quorum.net.link import Receiver
+from quorum.net.link import FindsCluster, Receiver
 from quorum.net.peer import Peer, Process, frames_by_peer
 from quorum.net.tls import Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
@@ -91,7 +91,7 @@ CHECK_PAUSE = 0.005
 _NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
 
 
-class TcpLinks:
+class TcpLinks(FindsCluster):
     """One server's TCP connections; hand it to `open_server`.
 
     Args:

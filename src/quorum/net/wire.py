@@ -485,7 +485,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def frame_bytes_max(config: Config) -> int:
     """Return the size of the longest body that a server with these settings sends."""
-    payload = max(config.tuning.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
+    payload = max(config.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
     # Besides its payload, an entry takes 5 bytes, plus 24 if its term and its stamp differ from
     # those of its neighbours. In a `Forward`, all terms and stamps are equal.
     columns = max(32 * config.tuning.entries_max, 5 * COMMANDS_MAX)

@@ -39,7 +39,15 @@ from quorum.core.events import (
     TransferRequested,
     UpgradeProposed,
 )
-from quorum.core.messages import MEMBERS_BYTES_MAX, Entries, Index, Members, NodeId, Term
+from quorum.core.messages import (
+    MEMBERS_BYTES_MAX,
+    Entries,
+    Index,
+    Members,
+    NodeId,
+    Term,
+    message_bytes,
+)
 from quorum.errors import Overloaded
 from quorum.pending.futures import (
     Future,
@@ -379,9 +387,10 @@ class Pending(Generic[F, S]):
         self._bytes += size
         if self._gathered:
             group = self._gathered[-1]
+            count = len(group.commands) + entries
             if (
-                len(group.commands) + entries <= self._entries_max
-                and group.size + size <= self._config.tuning.message_bytes_max
+                count <= self._entries_max
+                and message_bytes(count, group.size + size) <= self._config.message_bytes_max
             ):
                 group.size += size
                 return group

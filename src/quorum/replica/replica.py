@@ -25,7 +25,7 @@ from quorum.calls.session import LazySession
 from quorum.calls.undo import Claim, Claims, open_claims
 from quorum.calls.watches import Update, Watches
 from quorum.config import Config, tuned
-from quorum.core.messages import NodeId
+from quorum.core.messages import NodeId, message_bytes
 from quorum.errors import (
     ConfigError,
     QuorumError,
@@ -467,7 +467,8 @@ async def open_replica(
         background_tasks() as nursery,
         open_claims(timeout) as claims,
     ):
-        session = LocalClient(server, machine, random or Random(), claims, bytes_max)
+        batch_bytes = min(bytes_max, config.message_bytes_max - message_bytes(1, HEADER_BYTES))
+        session = LocalClient(server, machine, random or Random(), claims, batch_bytes)
         nursery.start_soon(session.keep_watches_current)
         await nursery.start(activate_release, server, machine)
         for path in expiring:

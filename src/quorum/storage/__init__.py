@@ -7,12 +7,14 @@ makes no decisions: it performs writes in the given order, and returns when they
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from random import Random, SystemRandom
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.messages import Members, ServerId, SnapshotMark
+from quorum.errors import ConfigError
 from quorum.machine.state_machine import SnapshotData
 
 __all__ = ["IncomingSnapshot", "SnapshotData", "Storage", "StoredSnapshot", "new_server_id"]
@@ -73,30 +75,6 @@ class IncomingSnapshot(Protocol):
         ...
 
 
-@runtime_checkable
-class KeepsAppliedRecord(Protocol):
-    """An optional interface of a `Storage`; see `quorum.storage.applied_record`.
-
-    Without it, a server cannot check the replay of its log after a crash.
-    """
-
-    async def load_applied(self) -> bytes:
-        """Return the record, or no bytes if there is none."""
-        ...
-
-    async def save_applied(self, record: bytes) -> None:
-        """Replace the record durably. Raise `OSError`."""
-        ...
-
-    def note_applied(self, beginning: bytes) -> None:
-        """Overwrite the beginning of the saved record, without a sync. Raise `OSError`."""
-        ...
-
-    async def sync_applied(self) -> None:
-        """Make durable what `note_applied` has written. Raise `OSError`."""
-        ...
-
-
 class Storage(Protocol):
     """The storage of one server. `trim` and the methods for snapshots may overlap with `persist`.
 
@@ -104,14 +82,30 @@ class Storage(Protocol):
     deleted, and so is the part of the log that it has replaced. Of the other snapshots it keeps the
     newest `SPARE_SNAPSHOTS_MAX`.
 
-    An optional attribute `state_directory` names the folder for a machine that is `OnDisk`.
+    It also keeps the *applied record*, about a kilobyte with which a server finds out after a crash
+    that edited code would replay its log differently. The record has its own checksums.
     """
+
+    @property
+    def state_directory(self) -> Path | None:
+        """A folder within this server's own directory, such as `data/state`; it need not exist.
+
+        A machine that is `OnDisk` keeps its files in it. Beside it, the server saves a differing
+        state before its repair, and looks for the file of `quorum accept`. None does without these.
+        """
+        ...
+
+    @property
+    def is_full(self) -> bool:
+        """True while room is short. The server then keeps no old entries for lagging followers."""
+        ...
 
     async def load(self) -> Recovered:
         """Read back the durable state. Raise `CorruptJournal` if it is damaged; never guess.
 
         `Recovered.server_id` is drawn when the storage is created (`new_server_id`), and never
-        changes. By this ID the other servers notice that a server has lost its storage.
+        changes. By this ID the other servers notice that a server has lost its storage. Until the
+        first snapshot, `Recovered.mark` has the index 0 and the founding members, if any.
         """
         ...
 
@@ -129,8 +123,7 @@ class Storage(Protocol):
 
         After an error no later call may succeed: a failed sync may have dropped data that a second
         sync would report as written. The exception is `DiskFull`, which says that the batch can be
-        repeated after a trim. A storage may have an attribute `is_full`. While that is true, the
-        server keeps no old entries for lagging followers when it trims the log.
+        repeated after a trim.
         """
         ...
 
@@ -157,6 +150,36 @@ class Storage(Protocol):
         """Make a local snapshot the current one; delete older snapshots and old log entries."""
         ...
 
+    async def load_applied(self) -> bytes:
+        """Return the applied record, or no bytes if there is none."""
+        ...
+
+    async def save_applied(self, record: bytes) -> None:
+        """Replace the applied record durably; the end of a longer one may stay. Raise `OSError`."""
+        ...
+
+    def note_applied(self, beginning: bytes) -> None:
+        """Overwrite the beginning of the saved record, and keep its rest. Raise `OSError`.
+
+        It is called before each answer, and blocks the event loop. The bytes must survive a kill of
+        the process, but not a power cut: write them to the operating system, without a sync.
+        """
+        ...
+
+    async def sync_applied(self) -> None:
+        """Make durable what `note_applied` has written. Raise `OSError`."""
+        ...
+
     async def close(self) -> None:
         """Release all files. No other call may follow."""
         ...
+
+
+def check_complete(storage: Storage) -> None:
+    """Raise `ConfigError` if a part of `Storage` is missing, which a server may need only later."""
+    required = [name for name in vars(Storage) if not name.startswith("_")]
+    if missing := [name for name in required if not hasattr(storage, name)]:
+        raise ConfigError(
+            f"{type(storage).__name__} lacks {', '.join(missing)}, so no server can start on it: "
+            f"add them as `quorum.storage.Storage` describes, and run `STORAGE_CHECKS`"
+        )

@@ -43,5 +43,5 @@ async def forget_accepted(storage: Storage) -> None:
 
 def directory_of(storage: Storage) -> Path | None:
     """Return the data directory; None for a storage in memory, or on a simulated disk."""
-    folder: Path | None = getattr(storage, "state_directory", None)
+    folder = storage.state_directory
     return folder and folder.parent

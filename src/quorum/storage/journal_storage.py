@@ -203,7 +203,7 @@ class JournalStorage:
 
     @property
     def is_full(self) -> bool:
-        """True if a write has found the disk full since the last trim; see `Storage.persist`."""
+        """True if a write has found the disk full since the last trim; see `Storage.is_full`."""
         return self._files.reserve.is_needed
 
     async def load(self) -> Recovered:
@@ -273,19 +273,19 @@ class JournalStorage:
         return JournalSnapshot(file, self._call_aside)
 
     async def load_applied(self) -> bytes:
-        """See `KeepsAppliedRecord.load_applied`."""
+        """See `Storage.load_applied`."""
         return await self._call(self._files.load_applied)
 
     async def save_applied(self, record: bytes) -> None:
-        """See `KeepsAppliedRecord.save_applied`."""
+        """See `Storage.save_applied`."""
         await self._call_aside(partial(self._files.save_applied, record))
 
     def note_applied(self, beginning: bytes) -> None:
-        """See `KeepsAppliedRecord.note_applied`. It only copies to the system's page cache."""
+        """See `Storage.note_applied`. It only copies to the system's page cache."""
         self._files.note_applied(beginning)
 
     async def sync_applied(self) -> None:
-        """See `KeepsAppliedRecord.sync_applied`."""
+        """See `Storage.sync_applied`."""
         await self._call_aside(self._files.sync_applied)
 
     async def close(self) -> None:

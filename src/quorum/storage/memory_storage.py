@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from random import Random
 
 import trio
@@ -69,6 +70,11 @@ class MemoryIncoming:
 class MemoryStorage:
     """Stores a server's state in memory; all of it counts as durable at once."""
 
+    state_directory: Path | None = None
+    """See `Storage.state_directory`."""
+    is_full = False
+    """See `Storage.is_full`."""
+
     def __init__(self, *, members: Members | None = None, random: Random | None = None) -> None:
         """Make an empty storage.
 
@@ -118,19 +124,19 @@ class MemoryStorage:
         self._delete_replaced()
 
     async def load_applied(self) -> bytes:
-        """See `KeepsAppliedRecord.load_applied`."""
+        """See `Storage.load_applied`."""
         return bytes(self._applied)
 
     async def save_applied(self, record: bytes) -> None:
-        """See `KeepsAppliedRecord.save_applied`."""
+        """See `Storage.save_applied`."""
         self._applied = bytearray(record)
 
     def note_applied(self, beginning: bytes) -> None:
-        """See `KeepsAppliedRecord.note_applied`."""
+        """See `Storage.note_applied`."""
         self._applied[: len(beginning)] = beginning
 
     async def sync_applied(self) -> None:
-        """See `KeepsAppliedRecord.sync_applied`."""
+        """See `Storage.sync_applied`."""
 
     async def close(self) -> None:
         """See `Storage.close`; `load` opens it again."""

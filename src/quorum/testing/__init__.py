@@ -24,7 +24,8 @@ from quorum.testing.client import Client
 from quorum.testing.cluster import Cluster, open_cluster
 from quorum.testing.determinism import check_machine
 from quorum.testing.faulty_disk import FaultyDisk, PowerCut
-from quorum.testing.link_checks import LINK_CHECKS, LinkCheck, LinkFactory
+from quorum.testing.link_checks import LINK_CHECKS, LinkCheck
+from quorum.testing.link_cluster import LinkFactory
 from quorum.testing.simulation import simulate
 from quorum.testing.storages import STORAGE_CHECKS, StorageCheck, StorageFactory
 from quorum.testing.upgrade import check_upgrade

@@ -12,15 +12,17 @@ place, which the check loads, uses and closes.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import TypeAlias
 
+from quorum.codec import pack_mark
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, NodeId, SnapshotMark, Term
+from quorum.core.messages import Entries, Index, Members, NodeId, SnapshotMark, Term
 from quorum.errors import StorageError
-from quorum.storage import SPARE_SNAPSHOTS_MAX, Storage
+from quorum.storage import SPARE_SNAPSHOTS_MAX, Storage, check_complete
 
 StorageFactory: TypeAlias = Callable[[], Storage]
 """A function that makes a storage; all that it makes have the same data, as after a restart."""
@@ -82,6 +84,63 @@ async def readable(storage: Storage, *marks: SnapshotMark) -> list[SnapshotMark]
             (await storage.open_snapshot(mark)).close()
             found.append(mark)
     return found
+
+
+async def is_complete(make: StorageFactory) -> None:
+    """The storage has each method and attribute of `Storage`."""
+    storage = make()
+    check_complete(storage)
+    await storage.load()
+    await storage.close()
+
+
+async def keeps_a_server_id(make: StorageFactory) -> None:
+    """A storage has a random ID from its first load on, by which a lost disk is recognized."""
+    server_id = (await reopened(make)).server_id
+    assert re.fullmatch("[0-9a-f]{16,32}", server_id), (
+        f"the server ID is {server_id!r}: draw it with `new_server_id` when the storage is created"
+    )
+    found = await after(make, [write(entries(1, 1))])
+    assert found.server_id == server_id, "the server ID must be the same after a restart"
+
+
+async def keeps_the_applied_record(make: StorageFactory) -> None:
+    """`save_applied` replaces all of the record, and `note_applied` only its beginning."""
+
+    async def restart(storage: Storage, expected: bytes) -> Storage:
+        await storage.close()
+        storage = make()
+        await storage.load()
+        found = await storage.load_applied()
+        assert found == expected, f"the applied record is {found!r}, and must be {expected!r}"
+        return storage
+
+    storage = make()
+    await storage.load()
+    storage = await restart(storage, b"")
+    await storage.save_applied(b"a short record")
+    await storage.save_applied(b"one, and the rest")
+    storage = await restart(storage, b"one, and the rest")
+    await storage.save_applied(b"two, and the rest")
+    storage.note_applied(b"six")
+    await storage.sync_applied()
+    storage.note_applied(b"ten")
+    storage = await restart(storage, b"ten, and the rest")
+    await storage.close()
+
+
+async def keeps_the_whole_mark(make: StorageFactory) -> None:
+    """After a trim, only the snapshot's mark has the members, their IDs and the version."""
+    members = Members(["a"], learners=["b"], cluster_id="c" * 16, server_ids=[("a", "a" * 16)])
+    mark = SnapshotMark(2, 1, stamp=10, members=members, members_index=1, version=3)
+    storage = make()
+    await storage.load()
+    await storage.persist([write(entries(1, 1, 1))])
+    await storage.save_snapshot(mark, b"two")
+    await storage.trim(Trim(mark, 3, 1))
+    await storage.close()
+    found = (await reopened(make)).mark
+    assert pack_mark(found) == pack_mark(mark), "store marks with `quorum.codec.pack_mark`"
 
 
 async def begins_empty(make: StorageFactory) -> None:
@@ -326,6 +385,10 @@ async def writes_at_once_or_not_at_all(make: StorageFactory) -> None:
 
 
 STORAGE_CHECKS: tuple[StorageCheck, ...] = (
+    is_complete,
+    keeps_a_server_id,
+    keeps_the_applied_record,
+    keeps_the_whole_mark,
     begins_empty,
     keeps_term_vote_and_entries,
     keeps_the_newest_hard_state_of_a_batch,

@@ -19,7 +19,7 @@ from quorum.core.messages import Digest, SnapshotMark
 from quorum.core.state import Difference
 from quorum.log import log_event
 from quorum.machine.state_machine import snapshot_bytes
-from quorum.storage import KeepsAppliedRecord, StoredSnapshot
+from quorum.storage import StoredSnapshot
 from quorum.storage.acceptance import directory_of, forget_accepted, load_accepted
 from quorum.storage.applied_record import pack_progress, pack_record
 from quorum.storage.memory_storage import MemorySnapshot
@@ -52,7 +52,7 @@ async def keep_differences(loop: Loop) -> None:
 async def _record(loop: Loop, difference: Difference | None) -> None:
     if loop.recorder is not None:
         await loop.recorder.save()
-    elif isinstance(loop.storage, KeepsAppliedRecord):  # a machine on bytes records nothing else
+    else:  # a machine on bytes records nothing else
         progress = pack_progress([Digest(0, b"")], 0, 0, is_outvoted=difference is not None)
         server_id = loop.core.identity.server_id
         await loop.storage.save_applied(pack_record(progress, server_id, 0, difference))

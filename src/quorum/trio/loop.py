@@ -78,6 +78,12 @@ from quorumkit.errors import first_error
 DURABLE_POLL_SECONDS = 0.01
 """Seconds between two checks whether the log has durably adopted the leader's snapshot."""
 
+SEARCH_TIMEOUTS = 3
+"""Election timeouts for which a founder with an empty log listens for its former cluster.
+
+A leader calls it at each heartbeat, and a voter without a leader within two election timeouts.
+"""
+
 ORDER_TIMEOUTS = 6
 """Election timeouts for which a server that has caught up expects the leader to order a digest.
 
@@ -224,8 +230,13 @@ class Loop:
         """Look for an existing cluster, if this server could bootstrap one."""
         statistics = self.core.statistics()
         founders = statistics.members.voters
-        if isinstance(self.links, FindsCluster) and founders and statistics.last_index == 0:
+        if not founders or statistics.last_index > 0:
+            return
+        if isinstance(self.links, FindsCluster):
             self.inbox.put(SearchEnded(*await self.links.find_cluster(founders) or ()))
+        else:  # the core notices any message of a cluster meanwhile
+            await trio.sleep(SEARCH_TIMEOUTS * self.config.election_timeout)
+            self.inbox.put(SearchEnded())
 
     async def supervise(self, part: Callable[[], Awaitable[None]]) -> None:
         """Run one of the server's tasks. If it raises an exception, stop the server."""

@@ -96,7 +96,7 @@ class MachineHost:
         """Open a machine on disk. Load the storage first, because that locks the data directory."""
         if self._on_disk is None:
             return
-        self.directory = getattr(storage, "state_directory", None)
+        self.directory = storage.state_directory
         if self.directory is not None:
             self.thread = self.thread or WorkerThread("state machine")
         try:

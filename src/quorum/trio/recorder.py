@@ -19,7 +19,7 @@ from quorum.core.messages import Digest, Entries, Index, Kind, ServerId, Snapsho
 from quorum.core.state import Difference
 from quorum.log import log_event
 from quorum.machine.command_code import CommandCode
-from quorum.storage import KeepsAppliedRecord, Storage
+from quorum.storage import Storage
 from quorum.storage.applied_record import AppliedRecord, pack_progress, pack_record, unpack_record
 from quorum.trio.digest_taker import DigestTaker
 
@@ -46,8 +46,6 @@ CHANGES_STATE: Final = frozenset({Kind.COMMAND, Kind.VERSION})
 
 async def load_record(storage: Storage, server_id: ServerId) -> AppliedRecord | None:
     """Return the record from before the restart; None if it is missing or of another server ID."""
-    if not isinstance(storage, KeepsAppliedRecord):
-        return None
     record = unpack_record(await storage.load_applied())
     return record if record is not None and record.server_id == server_id else None
 
@@ -72,7 +70,7 @@ class Recorder:
         """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._server_id = digests, server_id
         self._last_agreed = last_agreed
-        self._storage = storage if isinstance(storage, KeepsAppliedRecord) else None
+        self._storage = storage
         self._snapshots: deque[Digest] = deque(maxlen=2)
         """The checksums of results at the two newest snapshots. A replay begins at one of them."""
         self._state: Digest | None = None
@@ -108,7 +106,7 @@ class Recorder:
 
     async def save(self, led_term: Term = 0) -> None:
         """Write the whole record durably."""
-        if not self.is_recording or self._storage is None:
+        if not self.is_recording:
             return
         code, progress = self.code, self._progress(led_term)
         record = pack_record(
@@ -149,7 +147,7 @@ class Recorder:
         The renewals of a lock cause no sync, because a replay needs no proof for them.
         """
         synced = 0
-        while self.has_own_code and self._storage is not None:
+        while self.has_own_code:
             await trio.sleep(SYNC_SECONDS)
             self._examined = 0
             if self._state is not None and synced < min(self._last_call, self._state.index):
@@ -173,7 +171,7 @@ class Recorder:
 
     def write(self, *, led_term: Term = 0) -> None:
         """Overwrite the progress in the record; see `AppliedRecord` for the arguments."""
-        if self.is_recording and self._storage is not None:
+        if self.is_recording:
             try:
                 self._storage.note_applied(self._progress(led_term))
             except OSError as error:

@@ -42,10 +42,10 @@ from quorum.machine.state_machine import (
     resume_version,
     succeeded,
 )
-from quorum.net.link import FindsCluster, Link
+from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
 from quorum.pending.futures import differs, stopped
-from quorum.storage import Storage, StoredSnapshot
+from quorum.storage import Storage, StoredSnapshot, check_complete
 from quorum.storage.disk import Disk
 from quorum.trio.addresses import keep_address
 from quorum.trio.backup_file import write_backup
@@ -664,7 +664,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         random=random,
         machine_version=machine.version,
         machine_release=machine.release,
-        searching=isinstance(links, FindsCluster),
+        searching=True,
         applied=applied,
         code=code.identity if code else 0,
         difference=record.difference if record else None,
@@ -708,6 +708,7 @@ async def open_server(
     problem: Exception | None = None
     try:
         _check_names(id, storage, links)
+        check_complete(storage)
         check_usable(machine)
         host = MachineHost(machine)
         await host.call(lambda: resume_version(machine, 1, 0))

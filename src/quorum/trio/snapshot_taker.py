@@ -206,7 +206,7 @@ class SnapshotTaker:
         self._pause, self.why_not_saved = RETRY_SECONDS_MIN, ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
-        is_full = getattr(self._storage, "is_full", False)
+        is_full = self._storage.is_full
         self._inbox.put(Compacted(mark, keep_tail=self.drop_through is None and not is_full))
         if mark.index >= (self.drop_through or 0):
             self.drop_through = None

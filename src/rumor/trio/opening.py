@@ -75,7 +75,7 @@ async def open_agent(
         keyring: the keys of the cluster. Without them nothing is encrypted or authenticated.
         listener: accepts the TCP streams that begin with ``RUM1``, if the port is shared with other
             protocols. The agent closes it.
-        open_port: the network; by default sockets. See :mod:`rumor.trio.memory` for another one.
+        open_port: the network; by default sockets. For another one, implement :class:`Port`.
         random: the source of random choices; by default seeded by the system.
         snapshot: a file of this agent with the members that it contacts after a restart.
         rejoin_after_leave: contact them also if the agent has left with :meth:`Agent.leave`.
@@ -99,7 +99,7 @@ async def open_agent(
     sealer = sealer_of(name, keyring, label)
     file = open_snapshot(snapshot, label, name, rejoin_after_leave=rejoin_after_leave)
     before = Snapshot() if file is None else file.state
-    async with _closing(await open_port(bind, listener=listener)) as port:
+    async with closing_port(await open_port(bind, listener=listener)) as port:
         address, run_id = advertise or port.address, chance.getrandbits(RUN_ID_BITS)
         own_name = None
         if advertise is not None and _is_host_name(advertise[0]):
@@ -131,7 +131,8 @@ async def open_agent(
 
 
 @asynccontextmanager
-async def _closing(port: Port) -> AsyncIterator[Port]:
+async def closing_port(port: Port) -> AsyncIterator[Port]:
+    """Close a port and its listener at the end of the block."""
     try:
         yield port
     finally:

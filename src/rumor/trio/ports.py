@@ -25,7 +25,11 @@ PORT_ATTEMPTS_MAX = 32
 
 
 class Port(Protocol):
-    """The network endpoint of one agent."""
+    """The network endpoint of one agent. `rumor.testing.PORT_CHECKS` tests an implementation.
+
+    Datagrams may be lost, repeated and reordered. A stream delivers its bytes in order, or breaks.
+    An address is an IP address and a port number, but only the transport interprets it.
+    """
 
     @property
     def address(self) -> Address:
@@ -52,7 +56,7 @@ class Port(Protocol):
 
 
 class OpenPort(Protocol):
-    """Opens a port: :func:`open_sockets`, or the method of a memory network."""
+    """A function that opens a :class:`Port`, for the argument `open_port` of `open_agent`."""
 
     async def __call__(
         self,
@@ -60,7 +64,10 @@ class OpenPort(Protocol):
         *,
         listener: trio.abc.Listener[trio.abc.Stream] | None = None,
     ) -> Port:
-        """Open a port at `bind`; port number 0 selects a free one. Raise ``OSError`` if in use."""
+        """Open a port at `bind`; port number 0 selects a free one. Raise ``OSError`` if in use.
+
+        `listener` is the argument of `open_agent`. If there is one, it becomes `Port.listener`.
+        """
 
 
 @define

@@ -7,6 +7,7 @@ from random import Random
 from quorum.config import Config
 from quorum.core.effects import Admit, Refusal, Refuse, Send
 from quorum.core.events import MembersProposed, Proposed, Received, Recovered, TransferRequested
+from quorum.core.forwarding import SEEN_FORWARDS_MAX
 from quorum.core.messages import (
     AppendEntries,
     Entries,
@@ -196,3 +197,42 @@ def test_a_change_that_arrives_twice_is_made_once(make_group):
     group.mail *= 2
     group.settle()
     assert 1 == len(of(group, "a", Admit, 101)) + len(of(group, "a", Refuse, 101))
+
+
+def test_a_command_that_a_restarted_leader_gets_again_is_not_refused(make_group):
+    """It had appended the first copy before its crash, and commits that when it leads again."""
+    group = passing_on(make_group)
+    group.step("a", Proposed(101, (b"x",)))
+    copy = list(group.mail)
+    group.deliver()
+    old = group.nodes["b"]._state
+    disk = Recovered(old.term, old.vote, old.log.mark, old.log.slice(1, old.log.last_index + 1))
+    group.add("b", old.log.members, disk)
+
+    group.mail = copy
+    group.settle()
+    group.pass_time(5.0, lambda sender, to, _: "c" not in (sender, to))
+
+    assert [b"x"] == group.applied["a"]
+    assert [Refusal.UNKNOWN] == [e.reason for e in of(group, "a", Refuse, 101)]
+
+
+def test_a_refused_command_is_not_appended_by_a_very_late_copy(make_group):
+    """The leader no longer remembers the request itself. Later ones are still accepted."""
+    group = passing_on(make_group)
+    term = group.nodes["b"].statistics().term
+    group.step("b", TransferRequested(55, "c"))
+    group.mail.clear()
+    group.step("a", Proposed(101, (b"refused",)))
+    copy = list(group.mail)
+    group.settle()
+    others = [Forward(term, context, (b"other",)) for context in range(SEEN_FORWARDS_MAX)]
+    group.step("b", *[Received("c", each) for each in others])
+    group.pass_time(2.0, lambda sender, to, _: "c" not in (sender, to))
+
+    group.mail += copy
+    group.propose("a", b"later")
+    group.pass_time(0.2)
+
+    assert [Refusal.TRANSFERRING] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [b"later"] == group.applied["b"]

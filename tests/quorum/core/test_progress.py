@@ -28,7 +28,7 @@ def test_probing_sends_one_message_at_a_time():
     progress.sent(9, 100)
 
     assert not progress.ready(16, 1 << 20)
-    assert progress.next == 5
+    assert progress.next == 10
 
 
 def test_replicating_sends_ahead_up_to_the_window():

@@ -301,12 +301,12 @@ def elect_without_the_reply_of_c(group):
     group.step("a", TransferRequested(100, "b"))
     group.settle(hold_back)
     group.pass_time(2 * group.config.commit_delay, hold_back)
-    assert group.nodes["c"].statistics().commit < group.nodes["b"].statistics().commit
+    assert group.nodes["b"]._state.peers["c"].match < group.nodes["b"].statistics().commit
     return late
 
 
 def test_a_read_just_after_an_election_waits_for_no_heartbeat(make_group):
-    """A heartbeat during a probe names the entry before it, so it cannot commit the no-op."""
+    """The others have committed the no-op while this follower was still probed."""
     for names in ("abc", "abcde"):
         group = make_group(names)
         late = elect_without_the_reply_of_c(group)

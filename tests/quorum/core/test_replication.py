@@ -13,6 +13,7 @@ from quorum.core.effects import Admit, Apply, Persist, Refusal, Refuse, Role, Se
 from quorum.core.events import Persisted, Proposed, Received, Recovered
 from quorum.core.messages import AppendEntries, AppendReply, Entries, Kind, Members, SnapshotMark
 from quorum.core.raft import Raft
+from quorum.net import wire
 
 ABC = Members(voters=("a", "b", "c"))
 
@@ -418,3 +419,34 @@ def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
     group.step("a", Received("c", refusal))
 
     assert [("a", "c")] == [(sender, order.to) for sender, order in group.snapshots]
+
+
+@pytest.mark.parametrize("leader", ["a", "b"], ids=["same leader", "new leader"])
+def test_a_dead_server_draws_only_heartbeats(make_group, leader):
+    """A broker would queue everything else for it."""
+    group = make_group()
+    group.elect("a")
+    del group.nodes["c"]
+    group.elect(leader)
+    group.pass_time(2 * group.config.election_timeout)
+    group.log.clear()
+
+    group.propose(leader, b"x")
+    group.pass_time(2.0)
+
+    sent = [send.message for send in group.effects(leader, Send) if send.to == "c"]
+    assert {0} == {len(each.entries) for each in sent if isinstance(each, AppendEntries)}
+
+
+@pytest.mark.parametrize("size", [0, 10, 400])
+def test_a_follower_catches_up_over_a_carrier_that_limits_messages(make_group, size):
+    """`message_bytes_max` covers the whole encoded message, also if the commands are tiny."""
+    group = make_group(config=Config(message_bytes_max=1000))
+    group.elect("a")
+    for _ in range(200):
+        group.propose("a", bytes(size))
+        group.pass_time(0.01, lambda sender, to, _: "c" not in (sender, to))
+
+    group.pass_time(1.0, lambda _sender, _to, message: len(wire.encode(message)) <= 1000)
+
+    assert [bytes(size)] * 200 == group.applied["c"]

@@ -415,11 +415,11 @@ def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_grou
     for number in range(10):
         group.propose("a", b"%d" % number)
         group.settle(delay_replies)
-    leader.peers["c"].probe(0)
     for number in range(2):
         group.propose("a", b"%d" % number)
         group.settle(lambda sender, to, _: "c" not in (sender, to))
     group.step("a", SnapshotRequested())
+    leader.peers["c"].probe(0)
     group.pass_time(0.2, lambda sender, to, _: "c" not in (sender, to))
     assert [order.to for _, order in group.snapshots] == ["c"]
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 
 import pytest
 
-from quorum import MemoryNetwork, TcpLinks
+from quorum import Config, MemoryNetwork, TcpLinks
+from quorum.net import wire
 from quorum.net.memory import MemoryLink
 from quorum.testing import LINK_CHECKS
 from quorum.testing import link_checks as links
@@ -25,10 +27,16 @@ def tcp():
 
 
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
-@pytest.mark.parametrize("transport", [memory, lossy, tcp])
-async def test_our_links_pass(check, transport):
+@pytest.mark.parametrize("transport", [memory, lossy])
+async def test_our_links_in_memory_pass(check, transport, autojump_clock):
     """These are the checks that users run on their own transports."""
     await check(transport())
+
+
+@pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
+async def test_our_tcp_links_pass(check):
+    """Each start has a new port."""
+    await check(tcp())
 
 
 class Overtaking(MemoryLink):
@@ -60,16 +68,81 @@ class Anonymous(MemoryLink):
         super().__init__(network, "somebody")
 
 
+class Limited(MemoryLink):
+    """Drops the messages that do not fit into one frame."""
+
+    def send(self, sends):
+        super().send([each for each in sends if len(wire.encode(each.message)) <= 64_000])
+
+
+class Outdated(MemoryLink):
+    """Reads its server's identity only once."""
+
+    @cached_property
+    def identity(self):
+        return super().identity
+
+
+class Talkative(MemoryLink):
+    """Reports a part of each message."""
+
+    def deliver(self, events):
+        for event in events:
+            self.receiver.part_received(event.sender, event.identity.server_id)
+        super().deliver(events)
+
+
+class SlowAndSilent(MemoryLink):
+    """Takes a second for a large message, and reports no progress."""
+
+    def send(self, sends):
+        self._network.delay = float(len(wire.encode(sends[0].message)) > 64_000)
+        super().send(sends)
+
+
+class Persistent(MemoryLink):
+    """Keeps the messages for a stopped server, like a persistent session of MQTT."""
+
+    kept = ()
+
+    def send(self, sends):
+        self.kept = (*self.kept, *sends)
+        if self._reach(sends[0].to):
+            super().send(self.kept)
+            self.kept = ()
+
+
+class WithoutSnapshots(MemoryLink):
+    """Cannot send snapshots."""
+
+    async def send_snapshot(self, to, message, snapshot):
+        raise ConnectionError("too large")
+
+
 @pytest.mark.parametrize(
     ("kind", "check"),
     [
         (Overtaking, links.keeps_the_order_for_each_peer),
         (Careless, links.says_when_a_snapshot_did_not_arrive),
         (Anonymous, links.carries_every_message),
+        (Limited, links.carries_the_largest_message),
+        (Limited, links.carries_a_cluster),
+        (Outdated, links.carries_the_present_identity),
+        (Talkative, links.reports_no_parts_of_small_messages),
+        (SlowAndSilent, links.carries_the_largest_message),
+        (Persistent, links.drops_messages_of_a_former_cluster),
+        (WithoutSnapshots, links.carries_a_cluster),
     ],
 )
-async def test_a_poor_transport_does_not_pass(kind, check, monkeypatch):
+async def test_a_poor_transport_does_not_pass(kind, check, monkeypatch, autojump_clock):
     """Each of these would make a cluster that fails now and then."""
     monkeypatch.setattr("quorum.net.memory.MemoryLink", kind)
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True):
         await check(MemoryNetwork().link)
+
+
+@pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
+async def test_a_limited_link_passes_with_settings_that_fit(check, monkeypatch, autojump_clock):
+    """The guide offers this instead of cutting messages into frames."""
+    monkeypatch.setattr("quorum.net.memory.MemoryLink", Limited)
+    await check(MemoryNetwork().link, Config(message_bytes_max=64_000, command_bytes_max=60_000))

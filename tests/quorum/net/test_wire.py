@@ -353,7 +353,7 @@ def test_arbitrary_chunks_raise_protocol_error_only(data: bytes) -> None:
 def test_the_frame_limit_covers_what_the_settings_allow() -> None:
     """The largest message that a server sends fits in the limit of its peers."""
     config = Config(
-        command_bytes_max=2 << 20, tuning=Tuning(entries_max=4, message_bytes_max=1 << 20)
+        command_bytes_max=2 << 20, message_bytes_max=1 << 20, tuning=Tuning(entries_max=4)
     )
     entries = Entries(1, (1, 2, 3, 4), (5, 6, 7, 8), bytes(4), (bytes(2 << 20), b"", b"", b""))
 

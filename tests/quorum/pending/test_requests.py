@@ -90,11 +90,11 @@ def test_changes_and_transfers_go_alone(pending):
 
 def test_groups_are_bounded_in_entries_and_bytes():
     """A group is admitted or refused whole, so it does not grow without limit."""
-    pending = PendingTasks(tuned(Config(), entries_max=3, message_bytes_max=10))
-    for command in (b"a", b"b", b"c", b"d", b"e" * 10, b"f"):
+    pending = PendingTasks(tuned(Config(), entries_max=3, message_bytes_max=1000))
+    for command in (b"a", b"b", b"c", b"d", b"e" * 900, b"f"):
         pending.propose(command)
     pending.propose_many([b"g"] * 5)
-    expected = [(b"a", b"b", b"c"), (b"d",), (b"e" * 10,), (b"f",), (b"g",) * 5]
+    expected = [(b"a", b"b", b"c"), (b"d",), (b"e" * 900,), (b"f",), (b"g",) * 5]
     assert expected == [event.commands for event in pending.gather() if isinstance(event, Proposed)]
 
 

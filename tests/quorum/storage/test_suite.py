@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from quorum.storage.journal_storage import JournalStorage
 from quorum.storage.memory_storage import MemoryStorage
-from quorum.testing import STORAGE_CHECKS, FaultyDisk, StorageCheck, StorageFactory
+from quorum.testing import STORAGE_CHECKS, FaultyDisk, StorageCheck, StorageFactory, storages
 
 MODES: dict[str, dict[str, Any]] = {
     "thread": {},
@@ -38,3 +39,46 @@ def factory(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
 async def test_storage(check: StorageCheck, factory: StorageFactory) -> None:
     """Every check holds for every storage."""
     await check(factory)
+
+
+class WithoutId(MemoryStorage):
+    async def load(self):
+        return evolve(await super().load(), server_id="")
+
+
+class WithoutRecord(MemoryStorage):
+    async def load_applied(self):
+        return b""
+
+
+class WithoutNotes(MemoryStorage):
+    def note_applied(self, beginning):
+        pass
+
+
+class NoteReplacesRecord(MemoryStorage):
+    def note_applied(self, beginning):
+        self._applied = bytearray(beginning)
+
+
+class WithoutIdsInMark(MemoryStorage):
+    async def trim(self, order):
+        members = evolve(order.mark.members, server_ids=())
+        await super().trim(evolve(order, mark=evolve(order.mark, members=members)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "check"),
+    [
+        (WithoutId, storages.keeps_a_server_id),
+        (WithoutRecord, storages.keeps_the_applied_record),
+        (WithoutNotes, storages.keeps_the_applied_record),
+        (NoteReplacesRecord, storages.keeps_the_applied_record),
+        (WithoutIdsInMark, storages.keeps_the_whole_mark),
+    ],
+)
+async def test_a_poor_storage_does_not_pass(kind, check):
+    """A server would run on each of these, and silently lose a guarantee."""
+    storage = kind()
+    with pytest.raises(AssertionError):
+        await check(lambda: storage)

@@ -181,3 +181,15 @@ def test_reaped_members_leave_no_trace() -> None:
     assert (len(members), members.size, members.dead_names()) == (1, 1, [])
     assert "a" not in members
     assert [p.name for p in members] == ["me"]
+
+
+@pytest.mark.parametrize("size", [5, 20])
+def test_a_sample_can_have_each_member(size: int) -> None:
+    """Otherwise the same few members would get all gossip and all indirect probes."""
+    members, random = Members(Peer("me", ("10.0.0.1", 1))), Random(1)
+    for number in range(size):
+        members.put(Peer(f"m{number}", ("10.0.0.2", 1 + number)), 0.0)
+
+    chosen = {peer.name for _ in range(200) for peer in members.sample(2, random)}
+
+    assert set(members.live_names()) == chosen

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from rumor.core.effects import Send, Unreachable
-from rumor.core.messages import StreamFailed
-from rumor.core.self_check import SIGNS_MIN
+from rumor.config import Config
+from rumor.core.effects import Send, SendRequest, Unreachable
+from rumor.core.events import RequestReceived
+from rumor.core.messages import Push, StreamFailed
+from rumor.core.self_check import SIGNS_MIN, note_sign
 from rumor.core.state import Fault
 from rumor.testing.bench import Bench, notifications, only
 
@@ -35,3 +37,25 @@ def test_only_the_first_report_of_a_living_member_is_answered() -> None:
     assert [StreamFailed("me", is_answer=True)] == answers(StreamFailed("a", is_answer=False))
     assert [] == answers(StreamFailed("a", is_answer=True))
     assert [] == answers(StreamFailed("stranger", is_answer=False))
+
+
+def test_a_push_that_arrives_disproves_that_no_streams_arrive() -> None:
+    """The signs before it and after it do not add up."""
+    bench = Bench("a")
+    for call in range(3):
+        for _ in range(SIGNS_MIN - 1):
+            assert [] == notifications(bench.hear(message=StreamFailed("a", is_answer=False)))
+        bench.step(RequestReceived(call, Push(())))
+
+
+@pytest.mark.parametrize(
+    ("fault", "signs", "streams"),
+    [(Fault.STREAMS_OUT, 1, 1), (Fault.ADDRESS, SIGNS_MIN, 1), (Fault.ADDRESS, 1, 0)],
+)
+def test_a_member_in_doubt_tries_a_stream(fault: Fault, signs: int, streams: int) -> None:
+    """Equal lists need no stream, so nothing else would confirm or disprove the fault."""
+    bench = Bench("a", config=Config(probe_interval=1e6, exchange_interval=10.0))
+    for _ in range(signs):
+        note_sign(bench.swim._state, fault, "a")
+
+    assert streams == len(only(SendRequest, bench.run(10.0)))

@@ -156,6 +156,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool) -> None:
         peer.contact = 0.0
         if not rounds:
             peer.since = peer.acked = peer.match_round = 0
+            peer.stale_round = -1
     if not rounds:
         state.round = 0
     state.fresh = (float("-inf"), 0)

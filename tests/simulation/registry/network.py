@@ -30,7 +30,7 @@ from catalog.rpc.unchecked import evolve_unchecked
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot
-from quorum.net.link import Receiver
+from quorum.net.link import FindsCluster, Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorumkit.addresses import Address
 from tests.simulation.registry.loops import Process
@@ -333,7 +333,7 @@ class Connections(connections.Connections):
         return await self._line.call(target, answer, timeout=timeout, push=push)
 
 
-class Link:
+class Link(FindsCluster):
     """One server's end of the network, for Raft; see `quorum.net.link.Link`."""
 
     def __init__(self, network: Network, machine: Machine) -> None:
@@ -398,6 +398,9 @@ class Link:
             await self._line.call(self._find(to), take, timeout=10.0)
         except (Unreachable, ConnectionLost) as error:
             raise ConnectionError(str(error)) from error
+
+    async def find_cluster(self, founders: Sequence[str]) -> None:
+        """Find none, because gossip has ruled out an existing cluster before this link runs."""
 
     def learn(self, peer: str, address: str) -> None:
         """Do nothing, because this network routes by name."""

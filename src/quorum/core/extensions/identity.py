@@ -24,7 +24,7 @@ configuration holds both. Below, a "disk" is a data directory with its server ID
    not enough: if a majority of the founding members have lost their disks, they could elect a
    leader among themselves before they hear from anyone. The only founder of a cluster that has
    grown since is such a majority. So the driver first searches for a cluster
-   (`quorum.net.link.FindsCluster`).
+   (`quorum.trio.loop`).
 5. **Logs of different bootstraps never mix,** although they have the same indexes and terms. A
    server of a founded cluster follows only leaders whose logs have its cluster ID. Any other server
    discards its log when its leader's log has another ID.

@@ -273,7 +273,7 @@ def receive_parts(group, names, peer: NodeId, only=None) -> None:
 
 
 def test_large_messages_to_a_new_disk_do_not_keep_the_lost_one_alive(group):
-    """The leader waits for the old disk's silence, and meanwhile probes at each heartbeat."""
+    """The leader waits for the old disk's silence, whatever arrives at the new one."""
     term = group.nodes["a"].statistics().term
     wipe(group, "c")
     group.propose("a", b"large")
@@ -314,3 +314,20 @@ def test_large_commands_for_a_restarted_leader_prevent_no_election(group):
     receive_parts(group, "bc", "a", without("a"))
 
     assert group.leader() in ("b", "c")
+
+
+def test_a_lost_disk_stays_in_the_configuration_while_another_voter_is_silent(make_group):
+    """If that voter never answers again, only the return of the disk can revive the cluster."""
+    group = make_group("")
+    group.config = tuned(group.config, check_quorum=False)
+    for name in MEMBERS.voters:
+        group.add(name, MEMBERS, server_id=f"{name}1")
+    group.elect("a")
+    group.pass_time(1.0, without("b"))
+
+    wipe(group, "c")
+    group.pass_time(3.0, without("b"))
+    assert configured(group, "a").get("c") == "c1"
+
+    group.pass_time(3.0)
+    assert configured(group, "a")["c"] == group.nodes["c"].identity.server_id

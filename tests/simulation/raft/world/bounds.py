@@ -28,6 +28,7 @@ LIMITS: dict[str, int | str] = {
     "forwarded": "pending_max",
     "inflight": "inflight_max",
     "seen_forwards": SEEN_FORWARDS_MAX,
+    "forgotten_forwards": SEEN_FORWARDS_MAX,
     "warned": WARNING_KINDS_MAX,
     "held": HELD_MAX,
     "_writes": UNCOMMITTED_ENTRIES_MAX,

@@ -52,6 +52,8 @@ class Faults:
     """Mean election timeouts between two timed faults."""
     in_parts: bool = False
     """True if each message with commands is so large that both ends notice its first part."""
+    bandwidth: float | None = None
+    """Bytes per second on each link. Such links keep their messages in order. None: no limit."""
     within_leases: bool = False
     """True if each timed fault comes just after all servers have asked for a lease."""
 
@@ -124,7 +126,7 @@ def draw_config(random: Random) -> Config:
         check_quorum=protections,
         thrifty_after=1 if heartbeat > 0.1 else 8,
         entries_max=random.choice((1, 2, 8, 1024)),
-        message_bytes_max=random.choice((1, 64, 1 << 20)),
+        message_bytes_max=random.choice((1, 256, 1 << 20)),
         inflight_max=random.choice((1, 2, 16)),
         uncommitted_bytes_max=random.choice((1 << 10, 64 << 20)),
     )

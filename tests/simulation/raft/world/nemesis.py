@@ -183,7 +183,11 @@ class Nemesis:
         self._partition += 1
         world.network.heal()
         world.network.extra = {}
-        lasting = Faults(drift=world.faults.drift, in_parts=world.faults.in_parts)
+        lasting = Faults(
+            drift=world.faults.drift,
+            in_parts=world.faults.in_parts,
+            bandwidth=world.faults.bandwidth,
+        )
         world.faults = world.network.faults = lasting
         world.discards = _changes_members  # a later change could need the frozen servers
         nodes = list(world.nodes.values())

@@ -2,7 +2,7 @@
 
 It decides about a message twice: `copies` when it is sent (is the link cut? is it lost? when does
 each copy arrive?), and `open` again when it arrives, so that a partition also catches what is under
-way. There are no queues: copies of different messages race freely.
+way. Copies of different messages race freely, unless the links have a `Faults.bandwidth`.
 """
 
 from __future__ import annotations
@@ -30,6 +30,9 @@ class Network:
     extra: dict[tuple[NodeId, NodeId], float] = Factory(dict)
     """Links that are slow at present, each in its direction, and by how many seconds."""
     _cut: set[tuple[NodeId, NodeId]] = Factory(set)
+    carried: Counter[NodeId] = Factory(Counter)
+    """The bytes that links of limited speed have carried towards each server."""
+    _busy_until: dict[tuple[NodeId, NodeId], float] = Factory(dict)
 
     def open(self, sender: NodeId, to: NodeId) -> bool:
         """Return True if the link in this direction carries anything at present."""
@@ -47,6 +50,14 @@ class Network:
         if self._strikes("duplicate", self.faults.duplicate):
             delays.append(self._delay() + extra + self.latency * self.random.expovariate(0.1))
         return tuple(delays)
+
+    def enqueue(self, sender: NodeId, to: NodeId, size: int, now: float) -> tuple[float, float]:
+        """Queue bytes on a link of limited speed; return the delays of the first and the last."""
+        assert self.faults.bandwidth
+        start = max(now, self._busy_until.get((sender, to), now))
+        end = self._busy_until[sender, to] = start + size / self.faults.bandwidth
+        self.carried[to] += size
+        return start - now + self.latency, end - now + self.latency
 
     @property
     def cuts(self) -> list[tuple[NodeId, NodeId]]:

@@ -58,6 +58,7 @@ from quorum.core.messages import (
     Message,
     NodeId,
     SnapshotMark,
+    Term,
     read_version,
 )
 from quorum.core.raft import Raft
@@ -130,6 +131,8 @@ class World:
         self.discards: Callable[[Event], bool] = lambda _: False
         """Selects events that never reach a server."""
         self._sequence = count()
+        self._arrivals: dict[tuple[NodeId, Term, Index], float] = {}
+        """When each run of entries arrives over a link of limited speed."""
         for node in self.nodes.values():
             self.start(node)
 
@@ -335,6 +338,9 @@ class World:
         if delays and to in self.nodes:
             assert node.core is not None
             data, origin = wire.encode(message), node.core.identity
+            if self.faults.bandwidth:
+                delays = tuple(self._enqueue(node, self.nodes[to], len(data)) for _ in delays)
+                self._check_repetition(node, to, message, delays[0])
             for delay in delays:
                 flight = self.trace.sent(self.now, node.id, to, message, delay)
                 self.after(delay, self._deliver, node.id, self.nodes[to], data, origin, flight)
@@ -342,6 +348,24 @@ class World:
                     self.after(delay / 2, self._deliver_part, node, self.nodes[to], node=node)
         else:
             self.trace.sent(self.now, node.id, to, message, None)
+
+    def _enqueue(self, sender: Node, node: Node, size: int) -> float:
+        """Return a message's delay on a link of limited speed, which reports its progress."""
+        first, last = self.network.enqueue(sender.id, node.id, size, self.now)
+        while (first := first + self.config.heartbeat) < last:
+            self.after(first, self._deliver_part, sender, node, node=sender)
+        return last
+
+    def _check_repetition(self, node: Node, to: NodeId, message: Message, delay: float) -> None:
+        """Check that a leader does not repeat entries whose first copy is still on its way."""
+        if isinstance(message, AppendEntries) and message.entries:
+            run = to, message.term, message.entries.first
+            if self.now < self._arrivals.get(run, 0.0):
+                text = (
+                    f"{node.id} sends {to} the entries from {message.entries.first} twice at once"
+                )
+                raise Violation("Bounded traffic", text)
+            self._arrivals[run] = self.now + delay
 
     def _deliver_part(self, sender: Node, node: Node) -> None:
         """Tell both ends that a large message is arriving, as `quorum.net.connection` does."""

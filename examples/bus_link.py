@@ -1,0 +1,296 @@
+"""A `Link` over any carrier of small frames, such as a message broker, a WebSocket or a radio.
+
+Copy this file as it is, and write only the carrier. `main` has one in memory, and `mqtt_link.py`
+one for MQTT. A carrier may lose, repeat and delay frames. A frame that is overtaken counts as lost,
+and so does its whole message. The carrier must keep strangers out. This link carries no clients.
+
+Prints:
+    the counter is 3
+"""
+
+import logging
+import secrets
+import struct
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from enum import IntEnum
+from itertools import count
+from typing import Any, NamedTuple, TypeAlias
+
+import trio
+
+import quorum
+from quorum.batteries import Counter
+from quorum.core import InstallSnapshot, Received, Send
+from quorum.net import Receiver, wire
+from quorum.storage import StoredSnapshot
+
+Arrived: TypeAlias = Callable[[bytes], None]
+"""The carrier calls this with each frame for this server, from any thread."""
+
+Publish: TypeAlias = Callable[[str, bytes], object]
+"""Sends a frame to the server with this name, or drops it. It neither waits nor raises."""
+
+Carrier: TypeAlias = Callable[[str, Arrived], AbstractAsyncContextManager[Publish]]
+"""Connects the server with this name. The block must not begin before frames can arrive."""
+
+FRAMES_MAX = 100_000  # frames that wait to be handled; further ones are dropped
+PROGRESS_BYTES = 8192  # both ends learn of a large message's progress after so many bytes
+RECEIPT_SECONDS = (0.5, 1, 2, 4, 8)  # the wait after each attempt to send a piece of a snapshot
+HEAD = struct.Struct("!BQQQQIIH")
+
+
+class Kind(IntEnum):
+    """The purpose of a packet."""
+
+    MESSAGE = 0
+    GREETING = 1  # answers a frame for an earlier run, so that its sender learns the present one
+    PROGRESS = 2  # a large packet is arriving
+    BEGIN = 3  # this and the next two are the pieces of a snapshot
+    CHUNK = 4
+    END = 5
+    RECEIPT = 6  # answers each piece
+
+
+class Packet(NamedTuple):
+    """What one server sends to another, in as many frames as it needs."""
+
+    kind: int
+    hello: wire.Hello
+    body: bytes = b""
+    piece: int = 0  # matches a piece of a snapshot with its receipt
+
+
+class Head(NamedTuple):
+    """The beginning of a frame. The sender's `Hello` and a part of the packet's body follow."""
+
+    kind: int
+    sender_run: int  # a link draws this number at each start, to recognize frames from before it
+    recipient_run: int
+    sequence: int
+    piece: int
+    offset: int
+    body_size: int
+    hello_size: int
+
+
+class Peer:
+    """What this link knows about another server."""
+
+    def __init__(self) -> None:
+        self.run = 0
+        self.sent = self.received = 0  # the sequence numbers of the newest frames
+        self.body = bytearray()  # the part of a packet that has arrived
+        self.last_sent: Packet | None = None
+        self.pieces: trio.MemorySendChannel[Packet] | None = None  # of the snapshot that it sends
+
+    def add(self, head: Head, part: bytes) -> bool:
+        """Add a frame to `body`; return False if it is repeated, or an earlier part is missing."""
+        if head.sender_run != self.run:
+            self.run, self.received = head.sender_run, 0
+        if head.sequence <= self.received:
+            return False
+        if head.offset == 0:
+            self.body.clear()
+        elif head.sequence != self.received + 1:
+            return False
+        self.received = head.sequence
+        self.body += part
+        return True
+
+
+class BusLink:
+    """Implements `quorum.net.Link`. No frame is larger than `frame_bytes`."""
+
+    def __init__(
+        self, name: str, cluster: str, carrier: Carrier, frame_bytes: int = 60_000
+    ) -> None:
+        self.id, self.cluster, self.carrier = name, cluster, carrier
+        longest_hello = len(wire.encode_hello(wire.Hello(cluster, name))) + 64  # with two IDs
+        self.room = frame_bytes - HEAD.size - longest_hello
+        if self.room < 1:
+            raise ValueError(f"frame_bytes must be above {frame_bytes - self.room}")
+        self.peers: dict[str, Peer] = {}
+        self.receipts: dict[int, trio.Event] = {}
+        self.piece_numbers = count(secrets.randbits(62))
+        self.next_warning = float("-inf")
+
+    async def run(self, receiver: Receiver, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
+        """Connect the carrier, and handle its frames until cancelled."""
+        self.receiver, self.own_run = receiver, secrets.randbits(64)
+        inbox, frames = trio.open_memory_channel[bytes](FRAMES_MAX)
+        token = trio.lowlevel.current_trio_token()
+
+        def put(frame: bytes) -> None:
+            with suppress(trio.WouldBlock):
+                inbox.send_nowait(frame)
+
+        def arrived(frame: bytes) -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(put, frame)
+
+        async with self.carrier(self.id, arrived) as publish, trio.open_nursery() as nursery:
+            self.publish, self.nursery = publish, nursery
+            task_status.started()
+            async for frame in frames:
+                try:
+                    self._receive_frame(frame)
+                except (quorum.QuorumError, struct.error) as error:
+                    self._warn("drops a frame", error)
+
+    def send(self, sends: Sequence[Send]) -> None:
+        """Send messages without waiting. Raft repeats what is lost."""
+        for each in sends:
+            self._send(each.to, Packet(Kind.MESSAGE, self._hello(), wire.encode(each.message)))
+
+    async def send_snapshot(
+        self, to: str, message: InstallSnapshot, snapshot: StoredSnapshot
+    ) -> None:
+        """Send one piece at a time, and return when the peer has saved the snapshot."""
+        await self._send_piece(to, Kind.BEGIN, wire.encode(message))
+        for offset in range(0, snapshot.size, self.room):
+            await self._send_piece(to, Kind.CHUNK, await snapshot.read(offset, self.room))
+        await self._send_piece(to, Kind.END, b"")
+
+    def learn(self, peer: str, address: str) -> None:
+        """Do nothing, because the carrier finds peers by name."""
+
+    def _hello(self) -> wire.Hello:
+        return wire.Hello(self.cluster, self.id, identity=self.receiver.identity)
+
+    def _warn(self, what: str, error: Exception) -> None:
+        if trio.current_time() >= self.next_warning:
+            self.next_warning = trio.current_time() + 60
+            logging.getLogger(__name__).warning("%s %s: %r", self.id, what, error)
+
+    # Frames.
+
+    def _send(self, to: str, packet: Packet) -> None:
+        peer = self.peers.setdefault(to, Peer())
+        peer.last_sent = packet
+        self._send_frames(to, peer.run, packet)
+
+    def _send_frames(self, to: str, run: int, packet: Packet) -> None:
+        peer, hello, body = self.peers[to], wire.encode_hello(packet.hello), packet.body
+        for offset in range(0, len(body) or 1, self.room):
+            peer.sent += 1
+            sizes = len(body), len(hello)
+            head = Head(packet.kind, self.own_run, run, peer.sent, packet.piece, offset, *sizes)
+            self.publish(to, HEAD.pack(*head) + hello + body[offset : offset + self.room])
+
+    def _receive_frame(self, frame: bytes) -> None:
+        head = Head(*HEAD.unpack_from(frame))
+        body_start = HEAD.size + head.hello_size
+        hello = wire.decode_hello(frame[HEAD.size : body_start], ours=self._hello())
+        name, peer = hello.sender, self.peers.setdefault(hello.sender, Peer())
+        if head.recipient_run != self.own_run:
+            if head.kind != Kind.GREETING and head.offset == 0:
+                self._send_frames(name, head.sender_run, Packet(Kind.GREETING, self._hello()))
+            return
+        is_new_run = head.sender_run != peer.run
+        if not peer.add(head, frame[body_start:]):
+            return
+        if is_new_run and peer.last_sent is not None:
+            self._send(name, peer.last_sent)  # the peer has dropped it, because of the wrong run
+        if len(peer.body) == head.body_size:
+            self._receive(peer, Packet(head.kind, hello, bytes(peer.body), head.piece))
+        elif len(peer.body) // PROGRESS_BYTES > head.offset // PROGRESS_BYTES:
+            self.receiver.part_received(name, hello.identity.server_id)
+            self._send(name, Packet(Kind.PROGRESS, self._hello()))
+
+    def _receive(self, peer: Peer, packet: Packet) -> None:
+        name, identity = packet.hello.sender, packet.hello.identity
+        match packet.kind:
+            case Kind.MESSAGE:
+                self.receiver.received([Received(name, wire.decode(packet.body), identity)])
+            case Kind.PROGRESS:
+                self.receiver.part_received(name, identity.server_id)
+            case Kind.RECEIPT if packet.piece in self.receipts:
+                self.receipts[packet.piece].set()
+            case Kind.BEGIN:
+                if peer.pieces is not None:
+                    peer.pieces.close()
+                peer.pieces, pieces = trio.open_memory_channel[Packet](len(RECEIPT_SECONDS))
+                self.nursery.start_soon(self._receive_snapshot, packet, pieces)
+            case Kind.CHUNK | Kind.END if peer.pieces is not None:
+                with suppress(trio.WouldBlock):
+                    peer.pieces.send_nowait(packet)
+
+    # Snapshots.
+
+    async def _send_piece(self, to: str, kind: Kind, body: bytes) -> None:
+        piece = next(self.piece_numbers)
+        self.receipts[piece] = receipt = trio.Event()
+        try:
+            for seconds in RECEIPT_SECONDS:
+                self._send(to, Packet(kind, self._hello(), body, piece))
+                with trio.move_on_after(seconds):
+                    await receipt.wait()
+                    return
+            raise TimeoutError(f"{to} does not confirm the snapshot")
+        finally:
+            del self.receipts[piece]
+
+    async def _receive_snapshot(
+        self, begin: Packet, pieces: trio.MemoryReceiveChannel[Packet]
+    ) -> None:
+        try:
+            with suppress(trio.TooSlowError, trio.EndOfChannel):
+                await self._store_pieces(begin, pieces)
+        except quorum.QuorumError as error:
+            self._warn("cannot take a snapshot", error)
+
+    async def _store_pieces(self, last: Packet, pieces: trio.MemoryReceiveChannel[Packet]) -> None:
+        """Store and confirm pieces, until the sender falls silent or begins another snapshot."""
+        name, message = last.hello.sender, wire.decode(last.body)
+        assert isinstance(message, InstallSnapshot)
+        self.receiver.received([Received(name, message, last.hello.identity)])
+        incoming = await self.receiver.receive_snapshot(message.mark)
+        try:
+            while True:
+                self._send(name, Packet(Kind.RECEIPT, self._hello(), piece=last.piece))
+                with trio.fail_after(sum(RECEIPT_SECONDS)):
+                    packet = await pieces.receive()
+                if packet.piece <= last.piece:
+                    continue  # its receipt was lost or late
+                if packet.kind == Kind.END:
+                    await self.receiver.snapshot_received(name, message, incoming)
+                else:
+                    await incoming.write(packet.body)
+                last = packet
+        finally:
+            incoming.discard()
+
+
+async def count_to_three(carrier: Carrier) -> None:
+    """Start three servers on this carrier, and let each of them count."""
+    names, counters = ["ann", "bob", "cem"], []
+    async with AsyncExitStack() as stack:
+        for name in names:
+            storage = quorum.MemoryStorage(members=quorum.Members(names))
+            link = BusLink(name, "counter", carrier)
+            opening = quorum.open_replica(name, Counter(), storage=storage, links=link)
+            counters.append(await stack.enter_async_context(opening))
+        for counter in counters:
+            await counter.do(Counter.add, 1)
+        print("the counter is", await counters[0].read(Counter.get))
+
+
+async def main() -> None:
+    """Run on a carrier that is only a dictionary."""
+    subscribers: dict[str, Arrived] = {}
+
+    def publish(to: str, frame: bytes) -> None:
+        if to in subscribers:
+            subscribers[to](frame)
+
+    @asynccontextmanager
+    async def in_memory(name: str, arrived: Arrived) -> AsyncIterator[Publish]:
+        subscribers[name] = arrived
+        yield publish
+
+    await count_to_three(in_memory)
+
+
+if __name__ == "__main__":
+    trio.run(main)

@@ -1,0 +1,142 @@
+"""The link of `examples/bus_link.py`, on simulated carriers and on a real MQTT broker."""
+
+from __future__ import annotations
+
+import os
+import runpy
+import shutil
+import socket
+import subprocess
+import sys
+from collections import defaultdict
+from contextlib import asynccontextmanager
+from functools import partial
+from math import inf
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+from attrs import define, evolve, field
+
+from quorum import Config
+from quorum.testing import LINK_CHECKS
+from quorum.testing.link_cluster import NAMES, LinkCluster
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+BusLink = runpy.run_path(str(EXAMPLES / "bus_link.py"))["BusLink"]
+each_check = pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
+
+
+@define
+class SimulatedBroker:
+    """Keeps the frames for stopped servers, and repeats some frames later."""
+
+    frame_bytes: int
+    bytes_per_second: float
+    loss: float
+    random: Random = field(factory=lambda: Random(1))
+    queues: dict = field(factory=lambda: defaultdict(lambda: trio.open_memory_channel(inf)))
+
+    def link(self, name):
+        return BusLink(name, "test", self.connect, self.frame_bytes)
+
+    @asynccontextmanager
+    async def connect(self, name, arrived):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.deliver, name, arrived)
+            yield self.publish
+
+    def publish(self, to, frame):
+        assert len(frame) <= self.frame_bytes
+        if self.random.random() >= self.loss:
+            self.queues[to][0].send_nowait(frame)
+
+    async def deliver(self, name, arrived):
+        earlier = b"not a frame"
+        async for frame in self.queues[name][1]:
+            await trio.sleep(len(frame) / self.bytes_per_second)
+            arrived(frame)
+            if self.random.random() < 0.2:
+                arrived(earlier)
+                earlier = frame
+
+
+@each_check
+async def test_the_link_works_on_a_slow_broker(check, autojump_clock):
+    """The largest message takes sixteen election timeouts."""
+    await check(SimulatedBroker(60_000, 1_000_000, loss=0.0).link)
+
+
+@each_check
+async def test_the_link_works_on_a_lossy_radio(check, autojump_clock):
+    """It has frames of 250 bytes at 115 kbit/s, and the settings that the guide advises."""
+    config = evolve(Config.wan(), message_bytes_max=1000, command_bytes_max=1000)
+    await check(SimulatedBroker(250, 14_400, loss=0.02).link, config)
+
+
+class Mosquitto:
+    """A real broker on loopback."""
+
+    def __init__(self, program, folder):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = free.getsockname()[1]
+        settings = folder / "mosquitto.conf"
+        lines = f"listener {self.port} 127.0.0.1", "allow_anonymous true", "set_tcp_nodelay true"
+        settings.write_text("\n".join(lines))
+        self.command = [program, "-c", settings]
+
+    def start(self):
+        self.process = subprocess.Popen(self.command)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    program = shutil.which("mosquitto", path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin")
+    if program is None:
+        pytest.skip("needs mosquitto")
+    broker = Mosquitto(program, tmp_path_factory.mktemp("broker"))
+    broker.start()
+    yield broker
+    broker.kill()
+
+
+@pytest.fixture
+def mqtt_link(broker, monkeypatch):
+    monkeypatch.syspath_prepend(EXAMPLES)
+    mqtt = runpy.run_path(str(EXAMPLES / "mqtt_link.py"))["mqtt"]
+    return lambda name: BusLink(name, "test", partial(mqtt, "127.0.0.1", broker.port))
+
+
+@pytest.mark.long
+@each_check
+async def test_the_link_works_on_mosquitto(check, mqtt_link):
+    """The carrier is that of `examples/mqtt_link.py`."""
+    await check(mqtt_link)
+
+
+@pytest.mark.long
+async def test_a_cluster_outlives_its_broker(broker, mqtt_link, nursery):
+    """The servers connect and subscribe again by themselves."""
+    cluster = LinkCluster(mqtt_link, Config(), nursery)
+    for name in NAMES:
+        await cluster.start(name)
+    await cluster.write()
+
+    broker.kill()
+    broker.start()
+
+    await cluster.write(1_500_000)
+    await cluster.converge("all servers to return")
+
+
+@pytest.mark.long
+def test_the_program_counts_through_mosquitto(broker):
+    """This is the command in the guide."""
+    command = [sys.executable, EXAMPLES / "mqtt_link.py", "127.0.0.1", str(broker.port)]
+
+    assert "the counter is 3\n" == subprocess.check_output(command, text=True, timeout=60)

@@ -1,0 +1,49 @@
+"""Runs `PORT_CHECKS` on both of our transports, and on faulty ones."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from rumor.testing import PORT_CHECKS, MemoryNetwork, port_checks
+from rumor.trio.memory import MemoryPort
+from rumor.trio.ports import open_sockets
+
+
+@pytest.mark.parametrize("check", PORT_CHECKS, ids=lambda check: check.__name__)
+async def test_our_ports_pass(check):
+    """A port may lose datagrams."""
+    await check(open_sockets)
+    await check(MemoryNetwork(Random(1), loss=0.2).open_port)
+
+
+class Limited(MemoryPort):
+    def send_nowait(self, data, to):
+        return len(data) <= 512 and super().send_nowait(data, to)
+
+
+class WithoutSource(MemoryPort):
+    def deliver(self, data, source):
+        super().deliver(data, self.address)
+
+
+class WithoutStreams(MemoryPort):
+    def accept(self, stream):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("kind", "check"),
+    [
+        (Limited, port_checks.carries_datagrams),
+        (WithoutSource, port_checks.carries_datagrams),
+        (WithoutStreams, port_checks.carries_streams),
+        (WithoutStreams, port_checks.carries_a_cluster),
+    ],
+)
+async def test_a_poor_port_does_not_pass(kind, check, monkeypatch, autojump_clock):
+    """Members would be reported as failed, or would never meet."""
+    monkeypatch.setattr("rumor.trio.memory.MemoryPort", kind)
+    with pytest.RaisesGroup(AssertionError, flatten_subgroups=True, allow_unwrapped=True):
+        await check(MemoryNetwork().open_port)
