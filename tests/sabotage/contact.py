@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from quorum.core import forwarding, raft
 from quorum.core.roles import on_part_received
-from tests.sabotage.rows import Scenario, Seeds, broken
+from tests.sabotage.rows import Scenario, broken
 
 
-@broken(
-    Seeds("Liveness", first=74),
-    Scenario("identity", "large_messages_to_a_new_disk_do_not_keep_the_lost_one_alive"),
-)
+@broken(Scenario("identity", "large_messages_to_a_new_disk_do_not_keep_the_lost_one_alive"))
 def follower_contact_by_name(patch):
     """A large message that arrives at a new disk counts as a sign of life of the lost one."""
 

@@ -69,9 +69,11 @@ async def test_concurrent_calls_keep_the_size_of_messages(nursery, autojump_cloc
         link.send = partial(send, name)
         run = partial(run_counter, config=quorum.Config(message_bytes_max=4000))
         counters.append((await nursery.start(run, name, link, names))[0])
+    for counter in counters:
+        await counter.do(Counter.add, 1)
     async with trio.open_nursery() as callers:
-        for counter in counters * 1000:
-            callers.start_soon(counter.do, Counter.add, 1)
+        for counter in counters * 200:
+            callers.start_soon(counter.do, Counter.add, 256**100)
 
     assert 2000 < max(sizes) <= 4000
 
