@@ -75,7 +75,7 @@ def hard_state_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None, term=0))
 
 
-@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=366))
+@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=478))
 def vote_and_term_in_two_writes(patch):
     """Writes the vote before the term: a crash between them leaves a new vote in an old term."""
     crash = SimulatedDisk.crash
@@ -171,7 +171,7 @@ def log_not_compared(patch):
     patch.setattr(election, "on_request_vote", sabotaged)
 
 
-@broken(Seeds(ELECTED, {"faults": CRASHES, "config": PLAIN, "steps": 1000}, first=39))
+@broken(Seeds(ELECTED, {"faults": CRASHES, "config": PLAIN, "steps": 1000}, first=82))
 def length_only(patch):
     """A server compares logs by length, not by the term of the last entry first."""
     handle = election.on_request_vote

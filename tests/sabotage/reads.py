@@ -25,7 +25,7 @@ def read_unconfirmed(patch):
     patch.setattr(reads, "confirmed_round", lambda _: 10**9)
 
 
-@broken(Seeds(STALE, {"faults": DRIFTING, "config": PLAIN, "steps": 800}, first=23))
+@broken(Seeds(STALE, {"faults": DRIFTING, "config": PLAIN, "steps": 800}, first=236))
 def read_by_earlier_round(patch):
     """A reply to a round from before the read confirms it."""
     begin = reads.begin

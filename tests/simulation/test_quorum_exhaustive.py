@@ -25,8 +25,8 @@ def searched(nodes, depth, **budget):
     ("budget", "depth"),
     [
         ({"requests": 1, "heartbeats": 1}, 27),
-        ({"requests": 2, "repeats": 1}, 36),
-        ({"reads": 1, "heartbeats": 1}, 25),
+        ({"requests": 2, "repeats": 1}, 33),
+        ({"reads": 1, "heartbeats": 1}, 27),
         ({"changes": 1, "heartbeats": 1, "crashes": 1}, 31),
         ({"protected": True, "heartbeats": 1, "crashes": 1}, 29),
     ],

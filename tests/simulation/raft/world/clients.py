@@ -187,7 +187,7 @@ class Clients:
             call.command = command_request(session.id, session.sequence, session.sequence, command)
         else:
             call = Call(node, self._tag, "", None, now, self.acknowledged)
-            call.command = open_request()
+            call.command = open_request(len(self.calls) + 1)
         self.calls.append(call)
         return call
 
