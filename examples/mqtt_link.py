@@ -20,7 +20,11 @@ from paho.mqtt.enums import CallbackAPIVersion
 async def mqtt(host: str, port: int, name: str, arrived: Arrived) -> AsyncIterator[Publish]:
     """Give each server a topic. QoS 0 is enough, because Raft repeats what is lost."""
     client, subscribed = Client(CallbackAPIVersion.VERSION2), threading.Event()
-    client.on_connect = lambda *_: client.subscribe(f"raft/{name}")
+
+    def subscribe(*_: object) -> None:  # after each reconnection too
+        client.subscribe(f"raft/{name}")
+
+    client.on_connect = subscribe
     client.on_subscribe = lambda *_: subscribed.set()
     client.on_message = lambda _client, _data, message: arrived(message.payload)
     client.reconnect_delay_set(1, 1)

@@ -14,6 +14,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -36,7 +37,9 @@ class SimulatedBroker:
     bytes_per_second: float
     loss: float
     random: Random = field(factory=lambda: Random(1))
-    queues: dict = field(factory=lambda: defaultdict(lambda: trio.open_memory_channel(inf)))
+    queues: dict[str, Any] = field(
+        factory=lambda: defaultdict(lambda: trio.open_memory_channel(inf))
+    )
 
     def link(self, name):
         return BusLink(name, "test", self.connect, self.frame_bytes)
@@ -137,6 +140,14 @@ async def test_a_cluster_outlives_its_broker(broker, mqtt_link, nursery):
 @pytest.mark.long
 def test_the_program_counts_through_mosquitto(broker):
     """This is the command in the guide."""
-    command = [sys.executable, EXAMPLES / "mqtt_link.py", "127.0.0.1", str(broker.port)]
+    command = [sys.executable, str(EXAMPLES / "mqtt_link.py"), "127.0.0.1", str(broker.port)]
 
     assert "the counter is 3\n" == subprocess.check_output(command, text=True, timeout=60)
+
+
+def test_the_guide_shows_the_carrier_that_is_tested():
+    """It is the first block of the page."""
+    guide = (EXAMPLES.parent / "docs" / "reference" / "drivers.md").read_text()
+    block = guide.split("```")[1].removeprefix("python")
+
+    assert block in (EXAMPLES / "mqtt_link.py").read_text()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from quorum.config import Config, Tuning
 from tests.simulation.raft.world import Faults
 
@@ -21,7 +23,7 @@ CRASHES = Faults(
 PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.3, drift=0.1)
 """Leaders that sleep, and wake up believing that they lead."""
 
-NARROW_LINKS = {
+NARROW_LINKS: dict[str, Any] = {
     "faults": Faults(
         timed=("crash", "partition", "slow disk"), loss=0.02, duplicate=0.1, bandwidth=10_000
     ),

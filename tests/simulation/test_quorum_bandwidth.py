@@ -37,6 +37,7 @@ def test_catching_up_at_two_megabits_sends_the_missed_bytes_once(config, missed)
         trace=Trace(keep=False),
     )
     pass_time(world, 8 * config.election_timeout)
+    assert world.leader is not None
     leader = world.nodes[world.leader]
     follower = next(node for node in world.nodes.values() if node is not leader)
     follower.frozen = True
