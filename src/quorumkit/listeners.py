@@ -66,8 +66,9 @@ def plain_host(host: str) -> str:
 
 
 def peer_host(stream: trio.SocketStream | TlsStream, default: str = "nowhere") -> str:
-    """Return the address of the other end, or `default` if the connection has broken."""
+    """Return the address of the other end, or `default` for a broken stream or a Unix socket."""
     try:
-        return plain_host(str(raw_stream(stream).socket.getpeername()[0]))
+        address = raw_stream(stream).socket.getpeername()
     except OSError:
         return default
+    return plain_host(address[0]) if isinstance(address, tuple) else default

@@ -98,7 +98,7 @@ def api_versions_used_twice(patch):
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=130))
+@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=152))
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""
 
@@ -108,7 +108,7 @@ def api_bootstrap_without_a_search(patch):
     patch.setattr(TcpLinks, "find_cluster", sabotaged)
 
 
-@broken(Procedure("replace_disks", "Progress", skipped=16))
+@broken(Procedure("replace_disks", "Progress", skipped=85))
 def api_ready_before_its_vote_counts(patch):
     """A server with a new disk is ready as soon as it has the state."""
     patch.setattr(readiness, "vote_counts", lambda _state: True)
