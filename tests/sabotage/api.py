@@ -108,7 +108,7 @@ def api_bootstrap_without_a_search(patch):
     patch.setattr(TcpLinks, "find_cluster", sabotaged)
 
 
-@broken(Procedure("replace_disks", "Progress", skipped=16))
+@broken(Procedure("replace_disks", "Progress", skipped=85))
 def api_ready_before_its_vote_counts(patch):
     """A server with a new disk is ready as soon as it has the state."""
     patch.setattr(readiness, "vote_counts", lambda _state: True)
