@@ -1,7 +1,6 @@
 """A FastAPI shop with several workers, a live summary in each of them, and a scheduled job.
 
-Usage: quorum serve busy_shop:Shop --data-dir data --listen 127.0.0.1:7000
- then: SHOP_SERVERS=127.0.0.1:7000 uvicorn busy_shop:app --workers 2
+Usage: quorum serve busy_shop:Shop --data-dir data -- uvicorn busy_shop:app --workers 2
 
 Begin with `shop.py`, which is smaller. `python -m tests.life class` operates this program.
 """
@@ -86,7 +85,7 @@ async def follow_summary() -> None:
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Give each worker a client, a watcher, and its chance to run the job."""
     app.state.summary = {}
-    async with aio.connect(os.environ["SHOP_SERVERS"]) as app.state.shop:
+    async with aio.connect() as app.state.shop:
         schedules = app.state.shop.part(lambda shop: shop.schedules)
         async with (
             every(schedules, timedelta(seconds=2), send_invoices),

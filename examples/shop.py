@@ -1,10 +1,8 @@
 """A FastAPI service on a replicated object. See docs/raft/web.md.
 
-Usage: quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
- then: SHOP_SERVERS=127.0.0.1:7000 uvicorn shop:app --workers 2
+Usage: quorum serve shop:Shop --data-dir data -- uvicorn shop:app --workers 2
 """
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -37,7 +35,7 @@ class Shop:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with aio.connect(os.environ["SHOP_SERVERS"]) as app.state.shop:
+    async with aio.connect() as app.state.shop:
         yield
 
 

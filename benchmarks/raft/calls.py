@@ -8,7 +8,7 @@ their own that connects to the leader. In the rows of `client processes` each ca
 like the workers of a web server, and two are given each server. `propose` is the layer below `do`:
 bytes from trio to an empty state machine.
 
-Two rows have three workers with `serve_and_connect`, of which one calls and pauses in turn. Their
+Two rows have three workers under `quorum serve`, of which one calls and pauses in turn. Their
 rate leaves the pauses out. In `busy application`, the worker on the leader's machine computes.
 Only one cluster runs at a time, because an idle peer may use much CPU time.
 

@@ -1,8 +1,10 @@
-"""A node program that uses `serve_and_connect`, like a worker of a web server."""
+"""A node program that runs under `quorum serve`, like a worker of a web server."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
 from itertools import cycle
 from typing import Any
 
@@ -14,7 +16,7 @@ from quorum.bench.load import node_parser, node_settings, orders, say
 
 async def work(settings: dict[str, Any]) -> None:
     """Execute the order `role` and those of `Application`, until the standard input ends."""
-    async with aio.serve_and_connect(Store(), **settings) as store:
+    async with aio.connect() as store:
         keys = cycle(KEYS)
         application = Application(lambda: store.do(Store.put, next(keys), VALUE))
         async for order in orders():
@@ -24,5 +26,17 @@ async def work(settings: dict[str, Any]) -> None:
                 await application.obey(order)
 
 
+def start_under_server(settings: dict[str, Any]) -> None:
+    """Become the server, whose application is this program."""
+    members = ",".join(map("=".join, settings["members"].items()))
+    options = [f"--name={settings['name']}", f"--data-dir={settings['directory']}"]
+    server = ["-m", "quorum", "serve", "benchmarks.raft.store:Store", f"--members={members}"]
+    os.execv(sys.executable, [sys.executable, *server, *options, "--", *sys.orig_argv])
+
+
 if __name__ == "__main__":
-    asyncio.run(work(node_settings(node_parser(__doc__).parse_args())))
+    given = node_settings(node_parser(__doc__).parse_args())
+    if "QUORUM_SERVERS" in os.environ:
+        asyncio.run(work(given))
+    else:
+        start_under_server(given)

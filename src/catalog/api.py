@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import cached_property
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
@@ -52,6 +51,7 @@ from catalog.store.topics import PREFIX
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 from catalog.watch.subscriptions import Subscribing, TableSubscription
+from quorumkit.caching import cached_property
 
 T = TypeVar("T")
 

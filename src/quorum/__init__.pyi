@@ -64,7 +64,7 @@ from quorum.remote.service import accept_clients as accept_clients
 from quorum.replica.replica import Replica as Replica
 from quorum.replica.replica import open_replica as open_replica
 from quorum.replica.serve import serve as serve
-from quorum.replica.workers import serve_and_connect as serve_and_connect
+from quorum.storage.founding import init as init
 from quorum.storage.journal_storage import JournalStorage as JournalStorage
 from quorum.storage.memory_storage import MemoryStorage as MemoryStorage
 from quorum.trio.server import Server as Server

@@ -29,7 +29,6 @@ from quorum.remote.service import accept_clients
 from quorum.replica.replica import Replica as TrioReplica
 from quorum.replica.replica import open_replica as trio_open_replica
 from quorum.replica.serve import serve as trio_serve
-from quorum.replica.workers import serve_and_connect as trio_serve_and_connect
 from quorum.trio.server import Server as TrioServer
 from quorum.trio.server import open_server as trio_open_server
 from quorumkit.bridge.callers import Facade, as_async, immediate
@@ -53,7 +52,6 @@ __all__ = [
     "open_replica",
     "open_server",
     "serve",
-    "serve_and_connect",
     "within",
 ]
 
@@ -333,6 +331,5 @@ def _new_driver(shared: OpenClient, _callers: ThreadCallers) -> ThreadDriver:
 
 connect = opener(trio_connect, Client, make_error)
 serve = opener(trio_serve, Replica, make_error)
-serve_and_connect = opener(trio_serve_and_connect, Client, make_error)
 open_server = opener(trio_open_server, Server, make_error)
 open_replica = opener(trio_open_replica, Replica, make_error)

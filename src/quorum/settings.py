@@ -30,6 +30,7 @@ from logging import WARNING
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
+import trio
 from attrs import Attribute, field, frozen
 from attrs.converters import to_bool
 
@@ -39,13 +40,14 @@ from quorum.errors import ConfigError
 from quorum.log import log_event
 from quorum.net.addresses import is_local
 from quorum.net.tcp import TcpLinks
-from quorum.net.tls import Tls
+from quorum.net.tls import Tls, choose_tls
 from quorum.remote.core.cluster import KnownCluster
 from quorum.remote.core.connection import Greeting
 from quorum.remote.greetings import greet_all
-from quorum.remote.joining import Joiner
+from quorum.remote.joining import Joiner, check_seeds
 from quorum.storage.disk import RealDisk
-from quorum.storage.journal_files import stored_name
+from quorum.storage.founding import INIT_FILE, has_journal, stored_log
+from quorum.storage.journal_files import first_opening
 from quorum.storage.journal_storage import JournalStorage
 from quorum.trio.server import Server
 from quorumkit.addresses import (
@@ -162,7 +164,7 @@ class Settings:
     insecure: bool = field(default=False, converter=_insecure)
     """Allows a port outside loopback without a secret or `tls`."""
     join: tuple[str, ...] = field(default=(), converter=_seeds)
-    """Servers (`host:port`) of the cluster to which this one adds itself. It then founds none."""
+    """Servers (`host:port`) of the cluster to which this one adds itself; they may include it."""
 
     @listen.default
     def _usual_listen(self) -> str:
@@ -191,12 +193,11 @@ class Settings:
 
     def parts(self, *, await_founders: bool = False) -> Parts:
         """Return new arguments for `open_server`; see `TcpLinks`. No file is opened yet."""
-        founders = Members(voters=tuple(self.members), addresses=tuple(self.members.items()))
         storage = JournalStorage(
             self.directory,
             node=self.name,
             cluster=self.cluster,
-            members=founders if self.name in self.members and not self.join else None,
+            members=self._founders(),
         )
         links = TcpLinks(
             self.name,
@@ -211,8 +212,36 @@ class Settings:
         )
         return Parts(storage=storage, links=links, config=self.raft)
 
+    def _founders(self) -> Members | None:
+        """Return the members with which this server founds a cluster; None if it founds none."""
+        if self.name in self.members and not self.join:
+            return Members(voters=tuple(self.members), addresses=tuple(self.members.items()))
+        if (self.directory / INIT_FILE).exists():
+            address = self.members.get(self.name, self.listen)
+            return Members(voters=(self.name,), addresses=((self.name, address),))
+        return None
+
+    async def check_cluster(self) -> None:
+        """Raise `ConfigError` if the server would have no cluster, or another one than `join`.
+
+        Call this before `parts`, so that a server of the wrong cluster never answers anything.
+        """
+        if self.join:
+            log = await trio.to_thread.run_sync(stored_log, self.directory)
+            tls = choose_tls(self.tls, self.secret, self.secret_file)
+            if await check_seeds(self.join, tls, log.members if log else Members()):
+                (self.directory / INIT_FILE).unlink(missing_ok=True)  # a cluster exists already
+        # A server that was given a name may wait to be added.
+        elif self.name == self.listen and not (self._founders() or has_journal(self.directory)):
+            raise ConfigError(
+                f"this server has not started, because {self.directory} has no data, and no "
+                f"cluster is given. To add it to a cluster, give it `join`. To found a new "
+                f"cluster, run `quorum init {self.directory}` once, on one machine only"
+            )
+
     async def join_cluster(self, server: Server, links: TcpLinks) -> None:
         """Carry out `join`, if it is set. Run this in the background for as long as the server."""
+        (self.directory / INIT_FILE).unlink(missing_ok=True)  # the journal has the founder now
         await Joiner(server, links, self.join).run()
 
     async def check_protection(self) -> None:
@@ -252,9 +281,8 @@ def load_settings(
 ) -> Settings:
     """Combine the given settings that are not None, the variables and the file, in that order.
 
-    Whether a server founds a cluster does not depend on where its settings come from. It does so if
-    it is one of the `members`, or alone if it has neither members nor a name. Any other server
-    waits until it is added. A server with `join` never founds one, and adds itself.
+    A server with an empty directory founds a cluster after `quorum init`, or if it is one of the
+    `members` and has no `join`. On loopback, one without a name, members and `join` does so too.
 
     Raises:
         ConfigError: a setting is missing, unknown, or is invalid. The text names the sources,
@@ -262,6 +290,7 @@ def load_settings(
 
     """
     found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
+    found.pop("servers", None)  # that variable is for clients
     if isinstance(given.get("raft"), Config):  # it replaces the table, which may hold a mistake
         make(Config, found.get("raft", {}), f"{source}: raft", error=ConfigError)
     found |= _secret_settings(given)
@@ -274,13 +303,8 @@ def load_settings(
         if name in found and not isinstance(found[name], kind):
             found[name] = make(kind, found[name], f"{source}: {name}", error=ConfigError)
     found.setdefault("cluster", default_cluster)
-    if "name" not in found and "members" not in found and "join" not in found:
-        found |= {"name": ONLY_NAME, "members": {ONLY_NAME: found.get("listen", ONLY_ADDRESS)}}
-    for name, address in parse_members(found.get("members", {})).items():
-        if address == found.get("listen"):
-            found.setdefault("name", name)
-    if "join" in found and "name" not in found and "directory" in found:
-        found["name"] = _name_of_joiner(_directory(found["directory"]), found.get("listen"))
+    if "name" not in found and "directory" in found:
+        found = _defaults_without_name(found) | found
     needs_no_members = "listen" in found or "join" in found
     for name in ("directory", "name") if needs_no_members else ("directory", "members", "name"):
         if name not in found:
@@ -301,19 +325,32 @@ def _secret_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def _name_of_joiner(directory: Path, listen: str | None) -> NodeId:
-    """Name a server after its first address, so that it is the same member with an empty disk."""
-    if listen is None:
+def _defaults_without_name(found: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the name of a server that was given none, and the defaults that go with it."""
+    directory, listen = _directory(found["directory"]), found.get("listen", ONLY_ADDRESS)
+    opening = first_opening(RealDisk(), directory)
+    members = parse_members(found.get("members", {}))
+    listed = next((name for name, at in members.items() if at == found.get("listen")), None)
+    if listed and (opening is None or opening.node in members):
+        return {"name": listed}  # so the storage refuses a copy of another member's directory
+    if "members" in found and "join" not in found:
+        return {"name": opening.node} if opening else {}
+    if "join" in found and "listen" not in found:
         raise ConfigError("listen is missing: give a server with `join` its own host:port")
-    if name := stored_name(RealDisk(), directory):
-        return name
+    if opening is not None:
+        return {"name": opening.node, "listen": listen}
     host, port = _parse_address(listen, "listen")
-    if host in WILDCARDS or not port:
+    is_unique = host not in WILDCARDS and port != 0
+    if "join" not in found and is_local((host, port)):
+        return {"name": ONLY_NAME, "members": {ONLY_NAME: listen}}
+    if not is_unique and "join" in found:
         raise ConfigError(
             f"name is missing, and {listen} does not tell this server from others: give it a name, "
             f"or listen on the address at which the others reach it"
         )
-    return listen
+    if not is_unique and (directory / INIT_FILE).exists():
+        return {"name": ONLY_NAME}
+    return {"name": listen}  # so it is the same member with an empty disk
 
 
 def _check_addresses(members: Mapping[NodeId, str]) -> None:

@@ -11,6 +11,8 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
+from quorumkit.system import PerProcess
+
 
 class MergedCollector(Collector):
     """Merges metrics of the same name: the text format allows one HELP line for each name."""
@@ -30,7 +32,7 @@ class MergedCollector(Collector):
 
 
 _merged: Final[dict[CollectorRegistry, MergedCollector]] = {}
-_lock: Final = Lock()
+_lock: Final = PerProcess(Lock)
 
 
 @contextmanager
@@ -43,7 +45,7 @@ def collected(collector: Collector, registry: CollectorRegistry) -> Iterator[Non
             f"the registry already has {name} with the labels {dict(labels)}: give each server or "
             f"agent a name of its own, or use another registry"
         )
-    with _lock:
+    with _lock.get():
         merged = _merged.setdefault(registry, MergedCollector())
         if not merged.parts:
             registry.register(merged)
@@ -51,7 +53,7 @@ def collected(collector: Collector, registry: CollectorRegistry) -> Iterator[Non
     try:
         yield
     finally:
-        with _lock:
+        with _lock.get():
             merged.parts.remove(collector)
             if not merged.parts:
                 registry.unregister(_merged.pop(registry))

@@ -13,6 +13,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from io import TextIOWrapper
 from math import isclose
 from pathlib import Path
@@ -202,13 +203,7 @@ def _sync_drive(descriptor: int, full_sync: int) -> None:
         os.fsync(descriptor)
 
 
-class FileLock(ExitStack):
-    """A locked file. A child process that gets `descriptor` shares the lock, except on Windows."""
-
-    descriptor: int
-
-
-def lock_file(path: Path) -> FileLock:
+def lock_file(path: Path) -> ExitStack:
     """Lock a file, which is created if needed, until the result is closed or the process ends.
 
     Raises:
@@ -216,8 +211,7 @@ def lock_file(path: Path) -> FileLock:
         OSError: it cannot be opened.
 
     """
-    descriptor = -1
-    with FileLock() as held:
+    with ExitStack() as held:
         if fcntl is not None:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
             held.callback(os.close, descriptor)
@@ -229,9 +223,7 @@ def lock_file(path: Path) -> FileLock:
                 held.enter_context(filelock.FileLock(path, timeout=0, thread_local=False))
             except filelock.Timeout:
                 raise BlockingIOError(errno.EAGAIN, "the file is locked", str(path)) from None
-        lock = held.pop_all()
-    lock.descriptor = descriptor
-    return lock
+        return held.pop_all()
 
 
 # Sockets.
@@ -365,6 +357,16 @@ def acquire(lock: Lock, seconds: float) -> bool:
     return lock.acquire() if seconds > TIMEOUT_MAX else lock.acquire(timeout=max(0.0, seconds))
 
 
+def end_with_parent() -> Callable[[], object] | None:
+    """Return a `preexec_fn` after which a child gets SIGTERM when this thread dies; Linux only."""
+    if sys.platform != "linux":
+        return None
+    import ctypes  # noqa: PLC0415
+
+    pr_set_pdeathsig = 1
+    return partial(ctypes.CDLL(None).prctl, pr_set_pdeathsig, ctypes.c_ulong(signal.SIGTERM))
+
+
 def end_process_group(pid: int, *, force: bool) -> None:
     """Send SIGTERM or SIGKILL to a process that leads a group, and to the rest of that group.
 
@@ -405,6 +407,19 @@ def require_trio(package: str) -> None:
             f"this function of `{package}` runs only in trio. With asyncio import it from "
             f"`{package}.aio`, and without an event loop from `{package}.blocking`"
         )
+
+
+def explain_failed_start(error: BaseException) -> BaseException:
+    """Return the error to raise if trio could not start in a background thread.
+
+    Under mod_wsgi `signal.signal` does nothing, so trio takes any thread for the main one.
+    """
+    if "mod_wsgi" in sys.modules and isinstance(error, trio.TrioInternalError):
+        return RuntimeError(
+            "the background thread cannot start under this configuration of mod_wsgi: set "
+            "`WSGIRestrictSignal Off` and `WSGIApplicationGroup %{GLOBAL}`, and restart Apache"
+        )
+    return error
 
 
 def require_real_threads(alternative: str = "reach a catalog agent through its HTTP API") -> None:

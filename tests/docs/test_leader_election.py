@@ -5,6 +5,7 @@ import re
 import runpy
 import signal
 import sqlite3
+import sys
 import time
 from contextlib import closing, suppress
 
@@ -104,7 +105,7 @@ def test_a_rolling_restart_of_workers_skips_and_repeats_no_run(tmp_path, start):
     service = FILES["nightly.py"].replace('"0 4 * * *"', '"* * * * * *"')
     service = re.sub(r"print\(.*", lambda _: job, service)
     service = service.replace(
-        "yield", 'open(f"worker-{os.getppid()}-{os.getpid()}", "w").close(); yield'
+        "yield", 'open(f"worker-{os.getpgrp()}-{os.getpid()}", "w").close(); yield'
     )
     (tmp_path / "nightly.py").write_text("import os\n" + service)
     (tmp_path / "runs").touch()
@@ -114,7 +115,8 @@ def test_a_rolling_restart_of_workers_skips_and_repeats_no_run(tmp_path, start):
     def start_machine(name):
         variables = {"QUORUM_NAME": name, "QUORUM_DIRECTORY": name, "QUORUM_MEMBERS": members}
         options = f"--port {ports[3 + NAMES.index(name)]} --workers 2"
-        return start(f"uvicorn nightly:app {options}", tmp_path, **variables)
+        server = f"quorum serve quorum.batteries:Schedules -- {sys.executable} -m"
+        return start(f"{server} uvicorn nightly:app {options}", tmp_path, **variables)
 
     def runs():
         return [[*map(int, line.split())] for line in (tmp_path / "runs").read_text().splitlines()]

@@ -69,9 +69,9 @@ def test_the_shop_has_at_most_60_lines():
 @pytest.mark.long
 def test_the_shop_stores_a_repeated_order_once(start, tmp_path):
     """`tests.life` takes a larger shop through kills."""
-    port, web_port = free_ports(2)
-    start(f"quorum serve shop:Shop --data-dir {tmp_path} --listen 127.0.0.1:{port}", EXAMPLES)
-    start(f"uvicorn shop:app --port {web_port}", EXAMPLES, SHOP_SERVERS=f"127.0.0.1:{port}")
+    (web_port,) = free_ports(1)
+    application = f"{sys.executable} -m uvicorn shop:app --port {web_port}"
+    start(f"quorum serve shop:Shop --data-dir {tmp_path} -- {application}", EXAMPLES)
     order = {"id": str(uuid4()), "price": "1.10"}
 
     with web_client(web_port) as web:
@@ -88,7 +88,7 @@ def test_the_guide_works_with_gunicorn(start, tmp_path):
         (tmp_path / name).write_text(code)
     port, web_port = free_ports(2)
     line = f"gunicorn --workers 2 --threads 4 --preload --bind 127.0.0.1:{web_port} web:app"
-    start(line, tmp_path, NOTES_SERVERS=f"127.0.0.1:{port}", HOME=str(tmp_path))
+    start(line, tmp_path, QUORUM_SERVERS=f"127.0.0.1:{port}", HOME=str(tmp_path))
 
     with web_client(web_port) as web:
         wait_until(lambda: web.get("/").status_code == 404)

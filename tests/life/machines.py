@@ -147,7 +147,7 @@ class Machine:
     members: dict[str, str] = field(factory=dict)
     """The addresses of the servers by name, as this machine's settings have them."""
     join: str = ""
-    """The address through which its server joins, if it is no founder."""
+    """The address through which its server joins, if it has that setting."""
     server: Service = Factory(lambda self: Service(self.folder / "server.log"), takes_self=True)
     web: Service = Factory(lambda self: Service(self.folder / "web.log"), takes_self=True)
 

@@ -39,6 +39,8 @@ def found(site: Site, random: Random) -> None:
 def grow(site: Site, random: Random) -> None:
     """The application begins on one machine, and gets two more."""
     first, *others = site.machines
+    first.join = first.address  # The others get the same.
+    site.kind.init(first, site.run)
     _open_shop(site, first)
     for machine in others:
         machine.members = {first.name: first.address}

@@ -133,12 +133,14 @@ def set_up_with_one_secret(site, command, address_option, *first_options):
 
     def start(host):
         words = command.format(name=host.name).split()
-        own = first_options if host is ann else ("--join", first)
+        own = first_options if first_options and host is ann else ("--join", first)
         host.python("-m", *words, secret, address_option, f"{host.ip}:7000", *own)
 
     def is_whole():
         return "can lose 1 server" in run_quorum("status", first, secret).stderr
 
+    if not first_options:
+        assert 0 == run_quorum("init", ann.folder / "data").returncode
     for host in site.servers:
         start(host)
     assert wait_until(is_whole, SECONDS_MAX)

@@ -12,6 +12,7 @@ from quorumkit.secret_keys import SecretCertificates
 from tests.sabotage.rows import Named, broken
 
 SECRET = "tests/quorum/replica/test_secret.py::"
+FOUNDING = "tests/quorum/storage/test_founding.py::"
 JOIN = "tests/quorum/replica/test_join.py::"
 
 
@@ -43,3 +44,13 @@ def removed_server_joins_again(patch):
         await ask(joiner, seed)
 
     patch.setattr(Joiner, "_ask", sabotaged)
+
+
+@broken(Named(FOUNDING + "test_a_server_of_another_cluster_does_not_start"))
+def stray_server_starts(patch):
+    """A server asks its seeds for their cluster only when it already serves."""
+
+    async def sabotaged(_settings):
+        pass
+
+    patch.setattr(Settings, "check_cluster", sabotaged)

@@ -57,7 +57,7 @@ def test_the_server_ends_with_a_killed_application(tmp_path):
 
 
 def test_a_server_that_cannot_start_says_why(tmp_path):
-    """The block is not entered. Only the server's process finds the second mistake."""
+    """The block is not entered."""
     for settings, reason in (
         ({"members": "ann"}, "name is missing"),
         ({"database": tmp_path / "shop.db"}, "must be a file outside"),
@@ -77,15 +77,12 @@ def test_no_empty_cluster_is_founded_within_the_directory_of_a_server(tmp_path):
     assert not (tmp_path / "server").exists()
 
 
-def test_under_gevent_the_error_names_the_command_that_works(tmp_path, monkeypatch):
-    """Only `serve` needs trio in the application's process."""
+def test_the_application_needs_no_real_threads(tmp_path, monkeypatch):
+    """Only the child runs trio, so gevent is not refused."""
     monkey = SimpleNamespace(is_module_patched=lambda _: True)
     monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
-    with (
-        pytest.raises(RuntimeError, match=r"gevent.*run `quorum-sqlite serve`"),
-        quorum_sqlite.serve(directory=tmp_path),
-    ):
-        pytest.fail("the block has begun")
+    with quorum_sqlite.serve(directory=tmp_path), closing(sqlite3.connect(tmp_path)) as db:
+        db.execute("CREATE TABLE orders (item)")
 
 
 @pytest.mark.parametrize("is_marked", [True, False])
@@ -106,19 +103,57 @@ def test_a_bundle_does_not_start_itself_again_and_again(tmp_path, is_marked):
     assert "Run `quorum-sqlite serve`" in done.stderr
 
 
-def test_workers_share_a_server_which_is_started_again_if_it_is_killed(tmp_path, caplog):
-    """The worker that has started it leaves first."""
+def test_a_server_has_one_owner_who_learns_of_its_death(tmp_path):
+    """A second caller is shown the command for several workers."""
     others = set(psutil.Process().children())
     with ExitStack() as first:
         first.enter_context(quorum_sqlite.serve(directory=tmp_path))
         (server,) = set(psutil.Process().children()) - others
-        with quorum_sqlite.serve(directory=tmp_path):
+        with pytest.raises(ChildProcessError, match=r"quorum-sqlite serve \.\.\. -- gunicorn"):
+            first.enter_context(quorum_sqlite.serve(directory=tmp_path))
+        server.kill()
+        with pytest.raises(ChildProcessError, match="status is -9"):
             first.close()
-            with closing(sqlite3.connect(tmp_path, timeout=PATIENCE)) as db:
-                db.execute("CREATE TABLE t AS SELECT 7")
-                server.kill()
-                wait_until(lambda: "has lost its process" in caplog.text)
-                assert db.execute("SELECT * FROM t").fetchall() == [(7,)]
+
+
+FORKS = """
+import os, sqlite3, sys, time, psutil, quorum_sqlite
+with quorum_sqlite.serve(directory="data"):
+    (server,) = psutil.Process().children()
+    if not os.fork():
+        sys.exit()
+    os.wait()
+    server.terminate()
+    sqlite3.connect("data", timeout=60).execute("CREATE TABLE orders (item)")
+    if os.fork():
+        os._exit(0)
+    try:
+        while server.status() != psutil.STATUS_ZOMBIE:
+            time.sleep(0.1)
+    except psutil.NoSuchProcess:
+        pass
+    print("ended")
+"""
+
+
+def test_forks_and_signals_neither_end_the_server_nor_keep_it(tmp_path):
+    """One fork leaves the block, and another one outlives the owner."""
+    assert run_python(f"import os; os.chdir({str(tmp_path)!r}){FORKS}") == "ended\n"
+
+
+def test_an_unedited_application_starts_and_ends_with_its_server(tmp_path):
+    """The first start was before `quorum init`, and has found no cluster."""
+    listen = address()
+    options = ["--data-dir=data", "--database=shop.db", f"--listen={listen}", f"--join={listen}"]
+
+    def serve(code):
+        line = [sys.executable, "-m", "quorum_sqlite", "serve", *options, "--", sys.executable]
+        return subprocess.call([*line, "-c", code], cwd=tmp_path, timeout=PATIENCE)
+
+    assert serve("raise SystemExit(3)") == 3
+    assert quorum_command(["init", str(tmp_path / "data")]) == 0
+    code = "import sqlite3; sqlite3.connect('shop.db', timeout=60).execute('CREATE TABLE t (x)')\n"
+    assert serve(code + "from quorum.blocking import connect; connect().open().status()") == 0
 
 
 @pytest.mark.parametrize("file", ["data", "data/state/database-1.sqlite"])

@@ -27,7 +27,7 @@ from quorumkit.backoff import pauses
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
-from quorumkit.system import require_real_threads
+from quorumkit.system import explain_failed_start, require_real_threads
 
 RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
@@ -196,7 +196,15 @@ class Background:
             with self._scope:
                 await task()
 
-        self._thread = threading.Thread(target=trio.run, args=[main], name=name, daemon=True)
+        def run() -> None:
+            try:
+                trio.run(main)
+            except Exception as error:
+                if started.done():
+                    raise
+                started.set_exception(explain_failed_start(error))
+
+        self._thread = threading.Thread(target=run, name=name, daemon=True)
         self._thread.start()
         self._token = started.result()
 

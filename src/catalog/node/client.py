@@ -12,7 +12,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
-from functools import cached_property
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Generic, TypeVar
@@ -36,6 +35,7 @@ from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
+from quorumkit.caching import cached_property
 from quorumkit.errors import reason_of
 
 T = TypeVar("T")

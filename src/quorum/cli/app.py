@@ -13,6 +13,7 @@ from quorum.cli import (
     accept,
     backup,
     bench,
+    init,
     inspect,
     jobs,
     members,
@@ -27,6 +28,7 @@ from quorum.cli import (
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
     "secret": (secret, "print a new secret, which closes a cluster to strangers"),
+    "init": (init, "let the first server of a new cluster found it"),
     "bench": (bench, "measure the rate and the latency of a replicated class"),
     "status": (status, "show the members, the leader, their releases and their readiness"),
     "show": (show, "print the replicated object, or one field, as JSON"),

@@ -1,15 +1,18 @@
 r"""Run one server of a replicated class until SIGTERM or SIGINT. Programs use `quorum.connect`.
 
-A cluster of one server, for development. It has neither --name nor --members, and is called n1:
+A cluster of one server, for development, alone or with its application:
 
     quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
+    quorum serve shop:Shop --data-dir data -- gunicorn web:app
 
-Several machines share a secret. The first one founds the cluster, and each further one joins it:
+The application starts when the server listens, and its `connect()` needs no arguments. A signal
+ends it before the server. If either ends, so does the other. To deploy, restart the whole command.
 
-    quorum secret > site.key
-    quorum serve shop:Shop --data-dir data --secret-file site.key --listen 10.0.0.1:7000
+Several machines share a secret; see `quorum secret`. Run `quorum init data` once, on one of them.
+Their commands then differ only in --listen:
+
     quorum serve shop:Shop --data-dir data --secret-file site.key --listen 10.0.0.2:7000 \
-        --join 10.0.0.1:7000
+        --join 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000
 
 Or give each its --name and the same --members. That cluster is founded when all members run. Any
 other server with a --name, and without --join, waits until `quorum members ... add` adds it.
@@ -17,7 +20,7 @@ other server with a --name, and without --join, waits until `quorum members ... 
 Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
 
 The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
-invalid arguments.
+invalid arguments. If the application has failed, it is that of the application.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ from __future__ import annotations
 import logging
 import sys
 from argparse import ArgumentParser, Namespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -33,11 +38,12 @@ import trio
 from quorum.cli.options import add_secret_file
 from quorum.errors import MachineFailed, QuorumError
 from quorum.loading import load_object
-from quorum.monitoring import serve_monitoring
-from quorum.replica.serve import serve
+from quorum.program import add_application, run_program
+from quorum.replica.serve import serve_with
+from quorum.settings import Settings, load_settings
+from quorum.trio.server import Server
 from quorumkit.addresses import parse_address
-from quorumkit.nursery import background_tasks
-from quorumkit.system import STOP_SIGNALS, switch_threads_often
+from quorumkit.system import switch_threads_often
 
 
 def run(options: Namespace) -> int:
@@ -45,22 +51,21 @@ def run(options: Namespace) -> int:
     try:
         state = load_object(options.state)
         logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
-        trio.run(_serve, state, _settings(options), options.http)
+        settings = load_settings(default_cluster=type(state).__name__.lower(), **_settings(options))
+        opening = _open_server(state, settings)
+        return trio.run(run_program, opening, settings, options.http, options.application)
     except MachineFailed:
         raise  # its traceback leads into the application's code
     except (QuorumError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
-    return 0
 
 
-async def _serve(state: object, settings: dict[str, Any], http: tuple[str, int] | None) -> None:
-    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
-        async with serve(state, **settings) as replica, background_tasks() as nursery:
-            switch_threads_often()
-            if http is not None:
-                await nursery.start(serve_monitoring, replica.server, http)
-            await anext(signals)
+@asynccontextmanager
+async def _open_server(state: object, settings: Settings) -> AsyncIterator[Server]:
+    async with serve_with(state, settings) as replica:
+        switch_threads_often()
+        yield replica.server
 
 
 def _settings(options: Namespace) -> dict[str, Any]:
@@ -80,7 +85,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     add = parser.add_argument
     add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
     add("--data-dir", dest="directory", help="this server's own directory")
-    add("--name", help="by default the member whose address is --listen")
+    add("--name", help="by default the stored name, or the member at --listen")
     add("--listen", metavar="HOST:PORT", help="for servers and clients; by default as in --members")
     add(
         "--members",
@@ -97,3 +102,4 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--tls-clients", metavar="NAME,...", help="names in the certificates of clients")
     add("--config", dest="file", type=Path, help="TOML; see `quorum.serve`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
+    add_application(parser)

@@ -45,29 +45,14 @@ def _is_shadowed(library: str) -> bool:
 
 def hash_files(namespace: Mapping[str, Any]) -> str | None:
     """Hash the module with these globals, and all that it imports; None if one cannot be read."""
-    hashes = set[bytes]()
-    for _, content in _walk(_spec_of(namespace)):
-        if content is None:
-            return None
-        hashes.add(sha256(content).digest())
-    return sha256(b"".join(sorted(hashes))).hexdigest()
-
-
-def own_modules(module: str) -> set[str]:
-    """Return the name of an imported module, and those of the application that it may import."""
-    return {name for name, _ in _walk(_spec_of(vars(sys.modules[module])))}
-
-
-def _walk(root: ModuleSpec) -> Iterator[tuple[str, bytes | None]]:
-    """Yield the name of each module that is reached, and its content if that can be read."""
-    specs, seen = [root], {root.name}
+    root = _spec_of(namespace)
+    specs, seen, hashes = [root], {root.name}, set[bytes]()
     for spec in specs:  # the list grows meanwhile
         try:
             content, names = _read(spec)
         except (OSError, SyntaxError, ValueError):
-            yield spec.name, None
-            continue
-        yield spec.name, content
+            return None
+        hashes.add(sha256(content).digest())
         for name in names - seen:
             found = None if is_library(name) else _find(name)
             if found and found.origin:
@@ -75,6 +60,7 @@ def _walk(root: ModuleSpec) -> Iterator[tuple[str, bytes | None]]:
                 if _top(name) == _top(root.name) or not is_installed:
                     specs.append(found)
         seen |= names
+    return sha256(b"".join(sorted(hashes))).hexdigest()
 
 
 def _read(spec: ModuleSpec) -> tuple[bytes, set[str]]:

@@ -123,9 +123,6 @@ class Tls(BaseTls):
                 f"authority {self.authority}: {error}"
             ) from error
 
-    def __reduce__(self) -> tuple[object, ...]:
-        return type(self), (self.certificate, self.key, self.authority, self.clients)
-
     def _log_old_files_in_use(self, error: Exception) -> None:
         text = (
             "the changed certificate %(certificate)s cannot be used, the old one stays: %(error)s"

@@ -14,7 +14,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from functools import cached_property, wraps
+from functools import wraps
 from typing import (
     Any,
     Concatenate,
@@ -43,6 +43,7 @@ from quorum.objects.schema import Schema
 from quorum.objects.shared_objects import share, shared_places
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
+from quorumkit.caching import cached_property
 from quorumkit.functions import is_deferred, signature_of
 
 P = ParamSpec("P")

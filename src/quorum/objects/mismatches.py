@@ -16,7 +16,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable
 from datetime import date, datetime
 from enum import EnumType
-from functools import cache, cached_property
+from functools import cache
 from typing import Any, Final, get_args, get_origin
 
 import cbor2
@@ -32,6 +32,7 @@ from quorum.objects.pydantic_models import is_model, model_hooks
 from quorum.objects.records import as_key, field_hint, field_hints, has_overrides
 from quorum.objects.stored_records import record_maker
 from quorum.objects.unions import members_of, union_hooks
+from quorumkit.caching import cached_property
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 _BUILT_IN: Final = (

@@ -6,8 +6,9 @@ async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from logging import WARNING
 from pathlib import Path as FilePath
@@ -30,7 +31,7 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.log import log_event
-from quorum.net.tls import BaseTls, choose_tls
+from quorum.net.tls import BaseTls, Tls, choose_tls
 from quorum.objects.as_json import SHOW
 from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.objects.large_results import digest_of_answer
@@ -47,7 +48,6 @@ from quorum.trio.backup_file import write_backup
 from quorumkit.addresses import address_list
 from quorumkit.dialler.on_trio import OpenStream
 from quorumkit.errors import reason_of
-from quorumkit.nursery import background_tasks
 from quorumkit.system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")
@@ -64,6 +64,10 @@ TIMEOUT: Final = 15.0
 
 READY_SECONDS: Final = 2.0
 """A server that does not answer `is_ready` within this time counts as not ready."""
+
+SERVERS_VARIABLE: Final = "QUORUM_SERVERS"
+TLS_VARIABLES: Final = ("QUORUM_TLS_CERTIFICATE", "QUORUM_TLS_KEY", "QUORUM_TLS_AUTHORITY")
+"""`quorum serve` sets these for its application, where `connect()` reads them."""
 
 
 @frozen
@@ -90,10 +94,6 @@ class OpenClient:
     claims: Claims = field(init=False)
     direct_driver: ClientDriver | None = None
     """The driver with which a facade makes its calls outside the trio thread."""
-    own_server: str | None = None
-    """The server that `serve_and_connect` runs on this machine."""
-    keep_own_server: Callable[[], Awaitable[None]] | None = None
-    """The task with which a forked process keeps that server running."""
 
     def new_core(self) -> ClientCore:
         """Return the core for a driver."""
@@ -105,23 +105,15 @@ class OpenClient:
         """Return a call that sends these plain values, and returns the server's raw answer."""
         return RemoteCall(operation, arguments, lambda answer: answer, self.view)
 
-    @asynccontextmanager
-    async def connect_again(self) -> AsyncIterator[Client]:
+    def connect_again(self) -> AbstractAsyncContextManager[Client]:
         """Return another client with the same settings, for a forked process."""
-        async with (
-            connect(
-                self.servers,
-                self.state_type,
-                tls=self.tls,
-                timeout=self.timeout,
-                open_stream=self.open_stream,
-            ) as client,
-            background_tasks() as nursery,
-        ):
-            if self.keep_own_server is not None:
-                nursery.start_soon(self.keep_own_server)
-            client._shared.own_server = self.own_server  # noqa: SLF001 - of this module
-            yield client
+        return connect(
+            self.servers,
+            self.state_type,
+            tls=self.tls,
+            timeout=self.timeout,
+            open_stream=self.open_stream,
+        )
 
 
 class Client(Generic[S]):
@@ -238,14 +230,14 @@ class Client(Generic[S]):
         return status
 
     async def is_ready(self) -> bool:
-        """Return whether this machine's server is ready; answer a readiness probe with this.
+        """Return whether a server that was given to `connect` is ready; see `Server.is_ready`.
 
-        That is the server of `serve_and_connect`; see `Server.is_ready`.
-        A client of `connect` has none, and is ready if any server is.
+        Under `quorum serve ... -- COMMAND` that is this machine's server, so answer a readiness
+        probe with this. Other calls would also succeed through the other machines.
         """
-        shared = self._shared
-        cluster = KnownCluster([shared.own_server]) if shared.own_server else shared.cluster
-        for address in tuple(cluster.names):
+        shared, cluster = self._shared, self._shared.cluster
+        cluster.refresh()
+        for address in cluster.given:
             with trio.move_on_after(READY_SECONDS):
                 greeting = await ask_greeting(address, cluster, shared.tls, shared.open_stream)
                 if not isinstance(greeting, str) and not greeting.why_not_ready:
@@ -453,7 +445,7 @@ class _Fields:
 
 @asynccontextmanager
 async def connect(
-    servers: Iterable[str] | Callable[[], Iterable[str]],
+    servers: Iterable[str] | Callable[[], Iterable[str]] | None = None,
     state_type: type[S] | None = None,
     *,
     secret: str | None = None,
@@ -471,6 +463,8 @@ async def connect(
             `name=host:port`, unless the server's certificate contains the host name. A function
             that returns them is called before each attempt to connect, in any of the client's
             threads, so it must not wait. It may return none; calls then wait as in an outage.
+            By default `QUORUM_SERVERS`, which `quorum serve ... -- COMMAND` sets for that command,
+            together with the variables for its secret or its certificate.
         state_type: the class of the replicated object, against which type checkers check the calls.
             At run time it is needed only if generic classes contain more than plain values, as
             `Dict[str, Job]` does. Without it, calls with such values raise TypeError.
@@ -490,6 +484,11 @@ async def connect(
     require_trio("quorum")
     if not (isinstance(timeout, int | float) and timeout > 0):
         raise ConfigError(f"timeout is {timeout!r}, must be above 0 s; `math.inf` means never")
+    if servers is None:
+        servers = _servers_from_environment()
+        if not (tls or secret or secret_file) and all(name in os.environ for name in TLS_VARIABLES):
+            certificate, key, authority = (os.environ[name] for name in TLS_VARIABLES)
+            tls = Tls(certificate, key, authority)
     servers = servers if callable(servers) else list(address_list(servers))
     if open_stream is None:
         tls = choose_tls(tls, secret, secret_file)
@@ -504,3 +503,12 @@ async def connect(
             shared.driver.close()
             if shared.direct_driver is not None:
                 shared.direct_driver.close()
+
+
+def _servers_from_environment() -> str:
+    if not (servers := os.environ.get(SERVERS_VARIABLE)):
+        raise ConfigError(
+            f"`connect` has no address of a server: give it one, set {SERVERS_VARIABLE}=HOST:PORT, "
+            f"or start this program with `quorum serve MODULE:CLASS --data-dir data -- COMMAND`"
+        )
+    return servers

@@ -2,6 +2,8 @@
 
 It does so as an ordinary client, so it needs the same rights as an operator. Only a server without
 data adds itself, and only once. So one that an operator has removed stays out.
+
+A server with data compares its cluster with that of the seeds, and stops if they differ.
 """
 
 from __future__ import annotations
@@ -12,20 +14,61 @@ from typing import Final
 
 import trio
 
+from quorum.core.messages import Members
 from quorum.errors import ConfigError, QuorumError
 from quorum.log import log_event
 from quorum.net.tcp import TcpLinks
+from quorum.net.tls import BaseTls
 from quorum.remote.client import connect
 from quorum.remote.core.cluster import KnownCluster
 from quorum.remote.core.connection import Greeting
-from quorum.remote.greetings import greet_all
+from quorum.remote.greetings import Answers, greet_all
 from quorum.trio.server import Server
-from quorumkit.addresses import format_address
+from quorumkit.addresses import Address, format_address
+from quorumkit.cluster_ids import succeeds
+from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
 
 RETRY_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 15.0
 """The wait for a greeting. It allows for a name server that is silent."""
+START_SECONDS_MAX: Final = 2.0
+"""A silent seed delays a start by this time. It is asked again while the server runs."""
+
+
+async def check_seeds(seeds: Sequence[str], tls: BaseTls | None, ours: Members) -> bool:
+    """Return whether a seed has a cluster. Raise `ConfigError` if they lead away from ours."""
+    cluster = KnownCluster(seeds)
+    return bool(_compare(ours, await greet_all(cluster.names, cluster, tls, START_SECONDS_MAX)))
+
+
+def _compare(ours: Members, answers: Answers) -> list[Greeting]:
+    """Return the greetings from our cluster, or from any if we have none; see `check_seeds`.
+
+    One stray machine among the seeds must not stop a healthy cluster. So a smaller cluster counts
+    only if all seeds lead elsewhere. The old servers of a recovered cluster never count.
+    """
+    same: list[Greeting] = []
+    others: dict[Address, Members] = {}
+    for address, answer in answers.items():
+        if isinstance(answer, Greeting) and (their_id := answer.members.cluster_id):
+            if ours.cluster_id in ("", their_id):
+                same.append(answer)
+            elif not succeeds(ours.cluster_id, their_id):
+                others[address] = answer.members
+    for address, theirs in others.items():
+        if len(others) == len(answers) or len(theirs.everyone) >= len(ours.everyone):
+            raise ConfigError(
+                f"this server stops, because its directory belongs to {_describe(ours)}, but "
+                f"`join` leads to {_describe(theirs)} at {format_address(address)}. To join that "
+                f"cluster, move the directory aside; its data is not merged. Otherwise correct "
+                f"`join`, or stop that server"
+            )
+    return same
+
+
+def _describe(members: Members) -> str:
+    return f"the cluster with ID {members.cluster_id} ({', '.join(members.everyone)})"
 
 
 class Joiner:
@@ -38,9 +81,21 @@ class Joiner:
 
     async def run(self) -> None:
         """Run until cancelled. Each seed has its own task, so a silent one delays no other."""
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             for seed in self._seeds:
                 nursery.start_soon(self._keep_asking, seed)
+            while self._seeds and not await self._is_confirmed():  # noqa: ASYNC110 - it asks others
+                await trio.sleep(RETRY_SECONDS)
+            await trio.sleep_forever()
+
+    async def _is_confirmed(self) -> bool:
+        """Return whether the seeds lead to our cluster. They may have been down at the start."""
+        now, cluster = self._server.statistics(), KnownCluster(self._seeds)
+        if not now.cluster_id:
+            return False
+        answers = await greet_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
+        same = _compare(now.members, answers)
+        return len(same) == len(answers) or any(each.server != now.id for each in same)
 
     async def _keep_asking(self, seed: str) -> None:
         outage, name = Outage(), self._server.id
@@ -66,7 +121,9 @@ class Joiner:
         if not isinstance(greeting, Greeting):
             raise ConnectionError(greeting)
         if not greeting.server or not greeting.members.cluster_id:
-            raise ConnectionError("that server belongs to no cluster yet")
+            raise ConnectionError("that server belongs to no cluster yet; see `quorum init --help`")
+        if cluster.id and greeting.server == self._server.id:
+            return  # all machines may have the same seeds
         own_address = await self._links.announcer.address_towards(greeting.server, address)
         if greeting.leader is not None:  # otherwise the addresses that it stores may be outdated
             cluster.learn(greeting.members)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import signal
+import sys
 from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager
-from logging import ERROR
+from contextlib import asynccontextmanager, suppress
+from logging import ERROR, shutdown
 from pathlib import Path
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 from quorum.config import Config
 from quorum.core.messages import NodeId
@@ -43,9 +43,9 @@ async def serve(
 ) -> AsyncIterator[Replica[S]]:
     """Run one server of a replicated object for as long as the `async with` block.
 
-    For development, `serve(Counter(), directory="data")` is enough: without a name and members, the
-    server is a cluster by itself, and is called `n1`. Give it `listen` to reach it from clients, or
-    to add servers later.
+    For development, `serve(Counter(), directory="data")` is enough: that server is a cluster by
+    itself, is called `n1`, and can grow later. Outside loopback, a cluster is founded only through
+    `members`, or after `quorum.init`. Only one process can run a server; the others `connect`.
 
     A setting that is no argument comes from its variable (`QUORUM_NAME`, `QUORUM_DIRECTORY`,
     `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_SECRET` and so on), or else from `file`.
@@ -57,14 +57,14 @@ async def serve(
 
     Args:
         state: a new object whose class marks its commands; see `open_replica`.
-        name: this server's name; by default the member whose address is `listen`.
+        name: this server's name; by default the stored one, or the member at `listen`.
         directory: this server's own directory, which is created if necessary.
         members: the first members, as `"ann=10.0.0.1:7000,bob=..."` or as a mapping. All servers
             get the same ones. A server that is not listed waits until it is added.
         listen: `host:port` for servers and for `quorum.connect`; by default as in `members`. If
             that gives a host name other than `localhost`: all addresses, at the same port.
         join: `host:port` of one or more servers. With an empty directory, this server adds itself
-            to their cluster, and never founds one. Its default name is its first `listen`.
+            to their cluster. All servers can have the same. The default name is the first `listen`.
         secret, secret_file: the output of `quorum secret`, or a file with it. Only its holders can
             connect, and each can do everything. A new cluster outside loopback needs it, or `tls`.
         insecure: run without either, although any program that reaches the port can change data.
@@ -73,11 +73,11 @@ async def serve(
         tls: certificate files instead of a secret, which give each server and client its own name.
         file: a TOML file with these settings; `members`, `raft` and `tls` are tables.
         timeout: seconds after which a call without success fails; see `open_replica`.
-        exit_on_failure: send SIGTERM to this process if the server fails, for example with its
-            disk. Set it in a `lifespan`, whose errors do not end a web server.
+        exit_on_failure: end this process at once with the status 1 if the server fails, as with
+            its disk. Set it in a `lifespan`, whose errors do not end a web server.
 
     Raises:
-        ConfigError: a setting is missing or invalid; nothing was started.
+        ConfigError: a setting is missing or invalid, or `join` leads to another cluster.
         OSError: the port is in use.
         QuorumError: the directory cannot be used, or the server failed and cancelled the block.
 
@@ -111,6 +111,7 @@ async def serve_with(
 ) -> AsyncIterator[Replica[S]]:
     """Do the same as `serve`, with settings that are already loaded."""
     await settings.check_protection()
+    await settings.check_cluster()
     parts, was_cancelled = settings.parts(await_founders=True), False
     try:
         async with open_replica(settings.name, state, timeout=timeout, **parts) as replica:
@@ -124,12 +125,15 @@ async def serve_with(
     except Exception as error:
         # The server has failed and cancelled the block; the block did not raise.
         if was_cancelled and exit_on_failure:
-            exit_after_failure(settings.name, error)
+            _exit_after_failure(settings.name, error)
         raise
 
 
-def exit_after_failure(name: NodeId, error: Exception) -> None:
-    """Log a server's failure, and ask this process to end."""
+def _exit_after_failure(name: NodeId, error: Exception) -> NoReturn:
+    """Log a server's failure, and end this process. After SIGTERM, systemd would see a success."""
     text = "%(server)s has failed, and ends its process: %(error)s"
     log_event(ERROR, "exiting", text, server=name, error=str(error))
-    os.kill(os.getpid(), signal.SIGTERM)
+    with suppress(Exception):  # the output may be closed, or on the same full disk
+        shutdown()
+        sys.stdout.flush()
+    os._exit(1)

@@ -6,6 +6,7 @@
     applied                  checks the replay after a crash; see `quorum.storage.applied_record`
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
     state/                   the files of a state machine on disk; see `quorum.OnDisk`
+    found-a-cluster          left by `quorum init`; see `quorum.storage.founding`
     *.new                    unfinished files; each gets its final name when it is complete
     damaged-1/               files that `quorum replace` has set aside; the server ignores them
     before-recovery-1/       a copy that `quorum recover` has made; the same
@@ -121,13 +122,13 @@ def read_segments(disk: Disk, directory: Path) -> Iterator[Segment]:
             yield Segment(int(number), name, disk.read(directory / name))
 
 
-def stored_name(disk: Disk, directory: Path) -> NodeId | None:
-    """Return the name of the server whose journal is in a directory; None if none is readable."""
+def first_opening(disk: Disk, directory: Path) -> Opening | None:
+    """Return the record that names the owner of a journal; None if none is readable."""
     with suppress(OSError, ValueError):
         for segment in read_segments(disk, directory):
             record = read_record(segment.data, 0)
             if record is not None and isinstance(body := unpack_body(record.body), Opening):
-                return body.node
+                return body
     return None
 
 
@@ -174,8 +175,9 @@ class JournalFiles:
         except BlockingIOError:
             raise StorageError(
                 f"{directory} is in use by another process (or storage), and a directory belongs "
-                f"to one server. In a web server with several workers, call `serve_and_connect` in "
-                f"place of `serve`. Otherwise stop the other process"
+                f"to one server. Stop the other process, or let this one be a client. For several "
+                f"workers, run `quorum serve shop:Shop ... -- gunicorn web:app` and call "
+                f"`connect()` in them, or run `quorum-sqlite serve ... -- gunicorn site.wsgi`"
             ) from None
         try:
             recovery, recovered = self._read()
@@ -538,7 +540,7 @@ def _founding(members: Members) -> str:
 def _warn_members_ignored(server: NodeId, given: Members, stored: Members) -> None:
     advice = "change them with `quorum members`"
     if given.everyone == (server,):
-        advice = "give it its `name` and a `join`, or an empty disk may start a second cluster"
+        advice = "give it a `join`, or an empty disk may start a second cluster"
     log_event(
         WARNING,
         "members_ignored",

@@ -610,7 +610,7 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
             WARNING,
             "waiting",
             "%(server)s has no members, and no leader has contacted it. To found a cluster, "
-            "list it in `members`, as `%(server)s=HOST:PORT`, and empty its directory. To join "
+            "stop one server, run `quorum init` on its directory, and start it again. To join "
             "one, give it a `join` that it can reach, or call `add_member` in that cluster",
             server=statistics.id,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import os
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
@@ -14,7 +15,6 @@ from contextlib import (
     nullcontext,
     suppress,
 )
-from os import getpid
 from threading import Event, Lock, Thread, get_ident
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
@@ -22,7 +22,7 @@ import trio
 from outcome import Error, Maybe
 
 from quorumkit.errors import InterruptedRequest
-from quorumkit.system import PerProcess, require_real_threads
+from quorumkit.system import PerProcess, explain_failed_start, require_real_threads
 
 T = TypeVar("T")
 
@@ -37,7 +37,10 @@ EXIT_SECONDS: Final = 10.0
 PROBE_SECONDS: Final = 0.05
 """If a cached worker thread of trio has not begun a job after this time, it counts as lost."""
 
-_FIRST_PROCESS: Final = getpid()
+FORK_SECONDS_MAX: Final = 2.0
+"""A fork waits so long for the trio thread to pause, and that thread so long for the fork."""
+
+_FIRST_PROCESS: Final = os.getpid()
 
 
 class Cancellable(Protocol):
@@ -77,7 +80,7 @@ class Portal:
         """The error that ended the loop, if any; known once `_ended` is set."""
         self._refused: deque[tuple[Ended, Reply[Any]]] = deque()
         """Calls that fail as soon as `_problem` is known."""
-        self._process = getpid()
+        self._process = os.getpid()
         self.thread = get_ident()
         """The identifier of the thread that runs trio."""
         self.open_blocks: dict[trio.Event, trio.Event] = {}
@@ -95,7 +98,7 @@ class Portal:
     @property
     def is_inherited(self) -> bool:
         """True if this is a forked process, and the loop runs in its parent."""
-        return self._process != getpid()
+        return self._process != os.getpid()
 
     def post(self, start: Start[T], reply: Reply[T]) -> None:
         """Queue a call until `flush`. `reply` gets its result or error in any case."""
@@ -209,14 +212,19 @@ class TrioThread:
         self._lock = Lock()
         self._started: Future[Portal] | None = None
         self._thread: Thread | None = None
+        self._portal: Portal | None = None
         self._users = 0
+        self._forks: dict[int, Event] = {}
+        """For each thread that is forking, the event at which the trio thread goes on."""
         atexit.register(self._exit_blocks)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(before=self._pause_for_fork, after_in_parent=self._resume)
 
     @contextmanager
     def open(self) -> Iterator[Future[Portal]]:
         """Keep the thread running for as long as the `with` block; do not wait for its start."""
         require_real_threads()
-        process = getpid()
+        process = os.getpid()
         with self._lock:
             if self._started is None or _has_ended(self._started):
                 self._started, self._users = self._start(), 0
@@ -227,7 +235,7 @@ class TrioThread:
         finally:
             # A forked process must not take the lock, because another thread may have held it at
             # the fork.
-            if process == getpid():
+            if process == os.getpid():
                 self._release(started)
 
     def _release(self, started: Future[Portal]) -> None:
@@ -244,28 +252,51 @@ class TrioThread:
 
         async def main() -> None:
             async with with_portal(nullcontext()) as (portal, _):
+                self._portal = portal
                 started.set_result(portal)
                 await trio.sleep_forever()
 
         def run() -> None:
             try:
-                if getpid() != _FIRST_PROCESS:
+                if os.getpid() != _FIRST_PROCESS:
                     _discard_lost_threads()
                 trio.run(main)
             except BaseException as error:
                 if started.done():
                     raise
-                started.set_exception(error)
+                started.set_exception(explain_failed_start(error))
 
         self._thread = Thread(target=run, name="trio", daemon=True)
         self._thread.start()
         return started
 
+    def _pause_for_fork(self) -> None:
+        """Hold the thread between two tasks, where it has no lock that a child would inherit.
+
+        A task may hold that of an import, of OpenSSL, or of Python 3.11's `cached_property`.
+        """
+        portal = self._portal
+        if portal is None or portal.ended or portal.thread == get_ident():
+            return
+        paused, forked = Event(), Event()
+
+        def pause() -> None:
+            paused.set()
+            if portal.thread == get_ident():  # otherwise the loop has just ended
+                forked.wait(FORK_SECONDS_MAX)
+
+        self._forks[get_ident()] = forked
+        portal.call_soon(pause)
+        paused.wait(FORK_SECONDS_MAX)
+
+    def _resume(self) -> None:
+        if forked := self._forks.pop(get_ident(), None):
+            forked.set()
+
     def _exit_blocks(self) -> None:
         """Exit the context managers that are still open when the interpreter exits."""
-        started, thread = self._started, self._thread
-        if started and thread and started.done() and not _has_ended(started):
-            portal = started.result()
+        portal, thread = self._portal, self._thread
+        if portal and thread and not portal.ended:
             portal.call_soon(lambda: portal.nursery.start_soon(portal.exit_blocks))
             thread.join(EXIT_SECONDS)
 

@@ -59,6 +59,10 @@ class Kind(ABC):
     def change_effect(self, code: Path) -> None:  # noqa: B027 - SQLite's servers run no such code
         """Let the program in this folder compute another state from the same orders."""
 
+    def init(self, machine: Machine, run: Run) -> None:
+        """Let this machine found a cluster alone."""
+        run(machine, f"quorum init {machine.data}")
+
     def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing
         """Prepare a new cluster for the first workers."""
 
@@ -68,10 +72,10 @@ class Kind(ABC):
 
 def serve_options(machine: Machine) -> str:
     """Return the options that `quorum serve` and `quorum-sqlite serve` have in common."""
-    options = f"--data-dir {machine.data}"
-    if machine.members:  # A server that begins alone has neither a name nor members.
+    options = f"--data-dir {machine.data} --name {machine}"
+    if machine.members:
         members = ",".join(f"{name}={address}" for name, address in machine.members.items())
-        options += f" --name {machine} --members {members}"
+        options += f" --members {members}"
     if machine.members.get(machine.name) != machine.address:
         options += f" --listen {machine.address}"
     if machine.join:

@@ -43,6 +43,9 @@ class Registry(Kind):
         arguments = f"{machine} {machine.address} {machine.data} {founders} {' '.join(seeds)}"
         return f"python warehouse.py {arguments}"
 
+    def init(self, machine: Machine, run: Run) -> None:
+        """Do nothing, because `bootstrap_expect` founds a registry."""
+
     def web_command(self, machine: Machine) -> str:
         return uvicorn_command(machine, "--factory warehouse:registered_app")
 

@@ -21,11 +21,10 @@ NEW_FIELD_AND_COMMAND = """\
 
 """
 CALL_OF_NEW_COMMAND = """\
-import os
 from busy_shop import Shop
 from quorum.blocking import connect
 
-with connect(os.environ["SHOP_SERVERS"]) as shop:
+with connect() as shop:
     shop.do(Shop.set_discount_{release}, 10)
 """
 
@@ -37,17 +36,17 @@ class ReplicatedClass(Kind):
     first_batches = (Batch(orders=2000, note_bytes=20),) * 25
 
     def server_command(self, machine: Machine) -> str:
-        """Two servers belong to busy workers, so each majority has one of them."""
+        """Two servers start busy workers, so each majority has one of them."""
         worker = f"python -P {Path(__file__).with_name('busy_worker.py')}"
-        program = "quorum serve" if machine.name == "n3" else worker
-        return f"{program} busy_shop:Shop {serve_options(machine)}"
+        server = f"quorum serve busy_shop:Shop {serve_options(machine)}"
+        return server if machine.name == "n3" else f"{server} -- {worker}"
 
     def web_command(self, machine: Machine) -> str:
         return uvicorn_command(machine, "busy_shop:app")
 
     def variables(self, machine: Machine) -> dict[str, str]:
         servers = machine.members | {machine.name: machine.address}
-        return {"SHOP_SERVERS": ",".join(servers.values())}
+        return {"QUORUM_SERVERS": ",".join(servers.values())}
 
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:
         program = Path(__file__).with_name("bad_jobs.py")

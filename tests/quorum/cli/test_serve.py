@@ -53,7 +53,7 @@ def test_one_server_needs_only_a_directory_and_an_address(start, tmp_path, capsy
         first = start("a", "--listen", address)
         assert counter.do(Counter.add, 1) == 1
         assert main([*SERVE, "--data-dir", str(tmp_path / "a"), "--listen", other]) == 1
-        assert "call `serve_and_connect` in place of `serve`" in capsys.readouterr().err
+        assert "`quorum serve shop:Shop ... -- gunicorn web:app`" in capsys.readouterr().err
         first.send_signal(signal.SIGTERM)
         assert first.wait() == 0
 
@@ -110,6 +110,7 @@ def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
     ("arguments", "words"),
     [
         (["serve", "no_such_module:Shop"], "cannot be loaded, No module named"),
+        ([*SERVE, "--data-dir=unused", "--", "no-such-program"], "is not a program"),
         (SERVE, "directory is missing"),
         ([*SERVE, "--data-dir", "unused", "--name", "a"], "members is missing"),
         ([*SERVE, "--data-dir", "unused", "--members", "a=127.0.0.1:1"], "name is missing"),

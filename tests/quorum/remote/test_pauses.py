@@ -2,7 +2,6 @@
 
 import ctypes
 import sys
-from unittest.mock import patch
 
 import psutil
 import pytest
@@ -11,25 +10,22 @@ import trio
 from quorum import blocking
 from quorum.batteries import Counter, LeaseLost, Lock, hold
 from quorum.bench.cluster import free_ports
-from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.testing import open_cluster
+from tests.quorum.cli.test_serve import start  # noqa: F401 - a fixture
 
 
 @pytest.mark.long
-@pytest.mark.skipif(sys.platform == "win32", reason="the server would pause, too")
-def test_a_long_call_of_c_code_costs_no_connection(tmp_path):
+@pytest.mark.skipif(sys.platform == "win32", reason="it calls the C library")
+def test_a_long_call_of_c_code_costs_no_connection(start):  # noqa: F811
     """It is longer than the silence that servers allow each other."""
     (port,) = free_ports(1)
-    settings = {"directory": tmp_path, "listen": f"127.0.0.1:{port}", "timeout": 100}
+    start("data", "--listen", f"127.0.0.1:{port}")
 
     def connections():
         found = psutil.Process().net_connections()
         return {each.laddr for each in found if each.raddr and each.raddr.port == port}
 
-    with (
-        patch.dict(CUSTOM_TYPES, clear=True),  # they would keep the server in this process
-        blocking.serve_and_connect(Counter(), **settings) as client,
-    ):
+    with blocking.connect(f"127.0.0.1:{port}", timeout=100) as client:
         client.do(Counter.add)
         before = connections()
         ctypes.PyDLL(None).sleep(6)

@@ -53,7 +53,7 @@ async def with_trio() -> None:
     async with quorum.connect("a:1") as unknown, hold(unknown):
         assert_type(unknown, quorum.Client[Any])
         assert_type(await unknown.do(Shop.sell, 1), int)
-    async with quorum.serve_and_connect(Shop()) as worker, quorum.serve(Shop()) as replica:
+    async with quorum.connect(state_type=Shop) as worker, quorum.serve(Shop()) as replica:
         assert_type(worker, quorum.Client[Shop])
         assert_type(replica, quorum.Replica[Shop])
 
@@ -79,7 +79,7 @@ async def with_asyncio() -> None:
     async with quorum.aio.connect("a:1") as unknown, hold(unknown):
         assert_type(unknown, quorum.aio.Client[Any])
         assert_type(await unknown.do(Shop.sell, 1), int)
-    async with quorum.aio.serve_and_connect(Shop()) as worker, quorum.aio.serve(Shop()) as replica:
+    async with quorum.aio.connect(state_type=Shop) as worker, quorum.aio.serve(Shop()) as replica:
         assert_type(worker, quorum.aio.Client[Shop])
         assert_type(replica, quorum.aio.Replica[Shop])
 
@@ -103,7 +103,7 @@ def with_threads() -> None:
         assert_type(unknown, quorum.blocking.Client[Any])
         assert_type(unknown.do(Shop.sell, 1), int)
     with (
-        quorum.blocking.serve_and_connect(Shop()) as worker,
+        quorum.blocking.connect(state_type=Shop) as worker,
         quorum.blocking.serve(Shop()) as replica,
     ):
         assert_type(worker, quorum.blocking.Client[Shop])

@@ -61,7 +61,7 @@ async def test_the_founder_becomes_a_joiner_too(site, caplog):
     await grow(site)
     await site.stop("n1")
     await start(site, "n1")
-    assert "give it its `name` and a `join`" in caplog.text
+    assert "give it a `join`" in caplog.text
     for disk in ("n1", "empty"):
         await site.stop("n1")
         await start(site, "n1", disk=disk, members=None, join=site.members["n2"])
@@ -113,16 +113,16 @@ async def test_a_server_of_another_application_is_not_added(site, caplog):
 
 
 async def test_a_server_without_a_name_keeps_that_of_its_first_address(site):
-    """It is one of `serve_and_connect`, whose client needs the secret too."""
+    """Its directory has that name."""
     await start(site, "n1")
     first, moved = site.members["n2"], site.free.pop()
     settings = {"directory": site.home / "new", "join": site.members["n1"], "raft": QUICK}
     with pytest.raises(quorum.ConfigError, match="name is missing"):
         load_settings(listen="0.0.0.0:7000", **settings)
     for address in (first, moved):
-        async with quorum.serve_and_connect(Counter(), listen=address, **settings) as client:
+        async with quorum.serve(Counter(), listen=address, **settings) as replica:
             await site.wait_whole({"n1": site.members["n1"], first: address})
-            await client.do(Counter.add, 1)
+            await replica.do(Counter.add, 1)
 
 
 async def test_changes_of_the_members_wait_for_each_other(cluster, autojump_clock):

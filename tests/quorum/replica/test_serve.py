@@ -4,7 +4,6 @@ import asyncio
 import errno
 import os
 import shutil
-import signal
 from contextlib import AsyncExitStack
 
 import pytest
@@ -128,9 +127,10 @@ async def test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_d
 
 @pytest.mark.parametrize("exits", [True, False])
 def test_a_failed_server_ends_the_process_on_request(environment, monkeypatch, exits):
-    """It sends SIGTERM, which makes web servers shut down."""
-    signals = []
-    monkeypatch.setattr(os, "kill", lambda *call: signals.append(call))
+    """Its status is one that systemd takes for a failure."""
+    statuses = []
+    monkeypatch.setattr(os, "_exit", statuses.append)
+    monkeypatch.setattr("quorum.replica.serve.shutdown", lambda: None)
 
     async def fail(*_arguments, **_options):
         raise StorageError(os.strerror(errno.EIO))
@@ -144,12 +144,12 @@ def test_a_failed_server_ends_the_process_on_request(environment, monkeypatch, e
 
     with pytest.raises(StorageError):
         asyncio.run(main())
-    assert [(os.getpid(), signal.SIGTERM)] * exits == signals
+    assert [1] * exits == statuses
 
 
 async def test_an_error_of_the_block_does_not_end_the_process(environment, monkeypatch):
     """The caller may handle it."""
-    monkeypatch.setattr(os, "kill", lambda *_: pytest.fail("a signal was sent"))
+    monkeypatch.setattr(os, "_exit", lambda *_: pytest.fail("the process was ended"))
     with pytest.raises(KeyError):
         async with serve(Counter(), exit_on_failure=True):
             raise KeyError

@@ -124,6 +124,7 @@ def _problems_of_node(settings: Settings, found: dict[str, Any]) -> Iterator[str
 async def _witness(settings: Settings) -> None:
     """Run until a signal to stop. SIGHUP, which reloads Patroni on the other machines, is none."""
     with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
+        await settings.check_cluster()
         parts = settings.parts()
         async with (
             open_replica(settings.name, Leases[str](), **parts) as leases,

@@ -91,6 +91,7 @@ class Store:
     @asynccontextmanager
     async def _serve(self) -> AsyncIterator[Replica[Leases[str]]]:
         settings = server_settings(self._section)
+        await settings.check_cluster()
         parts = settings.parts()
         async with (
             open_replica(settings.name, Leases[str](), timeout=inf, **parts) as leases,

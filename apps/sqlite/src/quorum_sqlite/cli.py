@@ -2,13 +2,14 @@ r"""Run the server of a replicated SQLite database, or a program that uses it, o
 
     quorum-sqlite serve --data-dir data --database shop.db         one server, for development
     quorum-sqlite serve --data-dir data --database shop.db --secret-file site.key \
-        --listen 10.0.0.2:7000 --join 10.0.0.1:7000                the first server has no --join
+        --listen 10.0.0.2:7000 --join 10.0.0.1:7000,10.0.0.2:7000  see `quorum init --help`
+    quorum-sqlite serve --data-dir data --database shop.db -- gunicorn site.wsgi
     quorum-sqlite run --database shop.db -- datasette shop.db
     quorum-sqlite import old.db shop.db
     quorum-sqlite export shop.db copy.db
 
 Members and backups are managed with the command `quorum`. The exit status is 0 on success or after
-a signal, 1 after an error, and 2 for invalid arguments. That of `run` is the program's own.
+a signal, 1 after an error, and 2 for invalid arguments. A program after -- gives its own status.
 """
 
 from __future__ import annotations
@@ -19,17 +20,19 @@ import signal
 import sqlite3
 import sys
 from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from quorum import QuorumError
+from quorum import QuorumError, Server
+from quorum.program import add_application, run_program
 from quorum.settings import Settings, load_settings
 from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
-from quorum_sqlite.process import open_monitored
-from quorum_sqlite.server import LeaseClock
+from quorum_sqlite.server import LeaseClock, open_database
 from quorumkit.addresses import parse_address
 
 STARTUP: Final = Path(__file__).with_name("startup")
@@ -44,7 +47,7 @@ def main(arguments: list[str] | None = None) -> int:
             case "serve":
                 text = "%(asctime)s %(levelname)s %(message)s"
                 logging.basicConfig(level=options.log_level, format=text)
-                trio.run(_serve, _settings(options), options, clock=LeaseClock())
+                return _serve(options)
             case "run":
                 _run(options.program, options.database)
             case "import":
@@ -61,13 +64,18 @@ def main(arguments: list[str] | None = None) -> int:
     return 0
 
 
-def _run(program: list[str], databases: list[Path]) -> None:
-    """Become the program, so that it gets the signals. Its children inherit the variables."""
+def _prepare_children(databases: list[Path]) -> None:
+    """Set the variables with which unedited programs use the replicated databases."""
     for database in databases:
         declare(database)
     for variable, default in (("PYTHONPATH", ""), ("PATH", os.defpath)):
         folders = str(STARTUP), os.environ.get(variable, default)
         os.environ[variable] = os.pathsep.join(filter(None, folders))
+
+
+def _run(program: list[str], databases: list[Path]) -> None:
+    """Become the program, so that it gets the signals. Its children inherit the variables."""
+    _prepare_children(databases)
     for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored_by_python, signal.SIG_DFL)
     try:
@@ -82,10 +90,18 @@ def _settings(options: Namespace) -> Settings:
     return load_settings(options.file, default_cluster="sqlite", **given)
 
 
-async def _serve(settings: Settings, options: Namespace) -> None:
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        async with open_monitored(settings, options.database, options.http):
-            await anext(signals)
+def _serve(options: Namespace) -> int:
+    settings = _settings(options)
+
+    @asynccontextmanager
+    async def open_server() -> AsyncIterator[Server]:
+        async with open_database(settings, options.database) as server:
+            if options.application:
+                _prepare_children([options.database or settings.directory])
+            yield server
+
+    arguments = open_server(), settings, options.http, options.application
+    return trio.run(run_program, *arguments, clock=LeaseClock())
 
 
 def _parser() -> ArgumentParser:
@@ -94,10 +110,12 @@ def _parser() -> ArgumentParser:
     )
     commands = parser.add_subparsers(dest="command", required=True)
 
-    add = commands.add_parser("serve", help="run a server until SIGTERM or SIGINT").add_argument
+    serving = commands.add_parser("serve", help="run a server until SIGTERM or SIGINT")
+    add_application(serving)
+    add = serving.add_argument
     add("--data-dir", dest="directory", help="this server's directory")
     add("--database", type=Path, metavar="FILE", help="the name that the application opens")
-    add("--name", help="by default the member whose address is --listen")
+    add("--name", help="by default the stored name, or the member at --listen")
     add("--listen", metavar="HOST:PORT", help="for the other servers; by default as in --members")
     add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")
     add("--join", action="append", metavar="HOST:PORT,...", help="add this server to their cluster")

@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
+import json
+import os
+import socket
+import sys
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from subprocess import Popen, TimeoutExpired
+from typing import Final
+
+STOP_SECONDS_MAX: Final = 120.0
+"""The end of the block waits so long for the server, and then kills it."""
+
+_CHILD_VARIABLE: Final = "QUORUMKIT_IN_SERVER_PROCESS"
+"""Keeps a bundle that looks like Python from starting itself again and again."""
 
 
 @contextmanager
@@ -25,9 +37,9 @@ def serve(
 ) -> Iterator[None]:
     """Run this machine's server for as long as the `with` block. Statements wait for a leader.
 
-    All processes that call this with the same settings share one server, as the workers of
-    `quorum.serve_and_connect` do. It has a process of its own, which ends after the last of them,
-    and is started again if it is killed.
+    The server is a child process, which ends with the block or with this process. It is not
+    restarted, and its warnings go to standard error. Only one process can call this for a
+    directory. For several workers, run `quorum-sqlite serve ... -- gunicorn site.wsgi` instead.
 
     Args:
         name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
@@ -42,13 +54,61 @@ def serve(
             program cannot start it, and needs `quorum-sqlite serve`.
 
     """
-    # Most programs only connect, and need not spend the time to import a server.
-    from quorum_sqlite.process import as_worker  # noqa: PLC0415
-
+    members = dict(members) if isinstance(members, Mapping) else members
+    join = join if join is None or isinstance(join, str) else list(join)
     settings = {
         "name": name, "directory": directory, "members": members, "listen": listen, "join": join,
         "secret": secret, "secret_file": secret_file, "insecure": insecure or None,
-        "cluster": cluster, "file": file,
+        "cluster": cluster, "file": file, "http": http, "database": database,
     }  # fmt: skip
-    with as_worker(settings, None if database is None else Path(database), http):
+    with _child_process(json.dumps(settings, default=os.fspath)):
         yield
+
+
+@contextmanager
+def _child_process(settings: str) -> Iterator[None]:
+    """Run `quorum_sqlite.process`, which describes the messages, for as long as the block."""
+    owner, (ours, theirs) = os.getpid(), socket.socketpair()
+    ours.settimeout(None)  # the application may have set a default
+    with ours, ours.makefile(encoding="utf-8") as answers:
+        with theirs:
+            ours.sendall(f"{settings}\n".encode())
+            child = _start(theirs)
+        answer = ""
+        try:
+            with suppress(ConnectionError):  # it has ended before it read the settings
+                answer = answers.readline()
+            if answer == "\n":
+                yield
+        finally:
+            if os.getpid() == owner:  # a fork that leaves the block does not end the server
+                _stop(child, ours)
+        if os.getpid() == owner:
+            reason = (answer + answers.read()).strip()
+            if reason or child.returncode or not answer:
+                reason = reason or f"its exit status is {child.returncode}; see standard error"
+                raise ChildProcessError(f"the database server has failed: {reason}")
+
+
+def _start(connection: socket.socket) -> Popen[bytes]:
+    is_python = Path(sys.executable or "").name.lower().startswith("py")
+    if not is_python or hasattr(sys, "frozen") or _CHILD_VARIABLE in os.environ:
+        raise ChildProcessError(
+            f"the database server needs a process of its own, but {sys.executable} is a bundle, or "
+            f"embeds Python. Run `quorum-sqlite serve` with this program after `--`. A bundle can "
+            f"call `quorum_sqlite.cli.main(['serve', ...])` in a second copy of itself"
+        )
+    program = "import sys; sys.path[:] = sys.argv[1:]; from quorum_sqlite.process import main; "
+    command = [sys.executable, "-c", f"{program}main({os.getpid()})", *map(str, sys.path)]
+    variables = os.environ | {_CHILD_VARIABLE: "1"}
+    return Popen(command, stdin=connection.fileno(), env=variables)  # noqa: S603 - our own program
+
+
+def _stop(child: Popen[bytes], connection: socket.socket) -> None:
+    with suppress(OSError):  # it has ended already
+        connection.shutdown(socket.SHUT_WR)
+    try:
+        child.wait(STOP_SECONDS_MAX)
+    except TimeoutExpired:
+        child.kill()
+        child.wait()

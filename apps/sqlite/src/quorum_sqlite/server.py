@@ -72,6 +72,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     assert isinstance(trio.lowlevel.current_clock(), LeaseClock), "leases need this clock"
     check_directory(settings.directory)
     await settings.check_protection()
+    await settings.check_cluster()
     if database is not None:
         _prepare_name(database, settings.directory)
     election_timeout, lease = settings.raft.election_timeout, settings.raft.read_lease

@@ -23,11 +23,11 @@ class KnownCluster:
 
     def __init__(self, servers: Servers) -> None:
         self._find = servers if callable(servers) else None
-        self._given = {} if callable(servers) else dict(map(_parse_server, servers))
+        self.given = {} if callable(servers) else dict(map(_parse_server, servers))
         self._learned: dict[Address, str] = {}
-        if not self._given and self._find is None:
+        if not self.given and self._find is None:
             raise ConfigError("a client needs the address of at least one server")
-        self.names = self._given
+        self.names = self.given
         """The name that each server's certificate must contain, by the server's address."""
         self.id: ClusterId = ""
 
@@ -36,11 +36,11 @@ class KnownCluster:
         if self._find is None:
             return ""
         try:
-            self._given = dict(map(_parse_server, address_list(self._find())))
+            self.given = dict(map(_parse_server, address_list(self._find())))
         except Exception as error:  # noqa: BLE001 - the known addresses may still work
             return f"the function for the servers' addresses has raised {error!r}"
-        self.names = self._learned | self._given
-        return "" if self._given else "the function for the servers' addresses has returned none"
+        self.names = self._learned | self.given
+        return "" if self.given else "the function for the servers' addresses has returned none"
 
     def check(self, members: Members) -> None:
         """Raise `WrongCluster` if these are the members of another cluster.
@@ -59,7 +59,7 @@ class KnownCluster:
             with suppress(ValueError):  # a server with a `Link` of its own may have any address
                 learned[parse_address(address)] = name
         self._learned = learned
-        self.id, self.names = members.cluster_id, learned | self._given
+        self.id, self.names = members.cluster_id, learned | self.given
 
 
 class View:

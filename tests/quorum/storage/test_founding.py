@@ -1,0 +1,121 @@
+"""A cluster is founded on purpose, and a server never serves another one than its `join`."""
+
+import pytest
+
+import quorum
+from quorum.batteries import Counter
+from quorum.cli.app import main
+from quorum.storage.founding import INIT_FILE
+from tests.quorum.net.helpers import wait_until
+from tests.quorum.replica.test_join import site  # noqa: F401 - a fixture
+from tests.quorum.trio.site import NAMES, QUICK
+
+# ruff: noqa: F811 - the fixture
+
+
+async def start(site, *names, **settings):
+    """Start servers with the same `join`."""
+    for name in names:
+        usual = {"members": None, "listen": site.members[name], "join": [*site.members.values()]}
+        await site.start(name, **usual | settings)
+
+
+def serve(site, name, **settings):
+    """Return a server that is given no name."""
+    usual = {"directory": site.home / name, "listen": site.members[name], "raft": QUICK}
+    return quorum.serve(Counter(), **usual | settings)
+
+
+async def start_alone(site, name):
+    """Let a server found its own cluster, and return the ID."""
+    await start(site, name, join=None, members={name: site.members[name]})
+    await site.running[name].do(Counter.add, 1)
+    return site.running[name].server.statistics().cluster_id
+
+
+async def test_all_servers_have_the_same_join_and_one_is_initialized(site, caplog):
+    """The operator learns of `init` after the first start, and runs it on too many machines."""
+    await start(site, "n1", "n2")
+    await wait_until(lambda: "quorum init" in caplog.text)
+    with pytest.raises(quorum.StorageError, match="stop it first"):
+        quorum.init(site.home / "n1")
+    await site.stop("n1")
+    for name in ("n1", "n3"):
+        assert main(["init", str(site.home / name)]) == 0
+        await start(site, name)
+        await site.running["n1"].do(Counter.add, 1)
+    await site.wait_whole(site.members)
+    assert not list(site.home.glob(f"*/{INIT_FILE}"))
+
+    await site.stop(*NAMES)
+    with pytest.raises(quorum.AlreadyFounded):
+        quorum.init(site.home / "n2")
+    await start(site, "n1", disk="empty")
+    assert site.running["n1"].server.statistics().members.voters == ()
+    await start(site, "n2", "n3")
+    await site.wait_whole(site.members)
+
+
+async def test_a_server_that_others_can_reach_founds_nothing_by_itself(site):
+    """The refusal leaves nothing behind."""
+    with pytest.raises(quorum.ConfigError, match=r"`join`.*`quorum init"):
+        async with serve(site, "n1", listen="0.0.0.0:0"):
+            pass
+    assert not (site.home / "n1").exists()
+    quorum.init(site.home / "n1")
+    for total in (1, 2):
+        async with serve(site, "n1", listen="0.0.0.0:0") as counter:
+            assert await counter.do(Counter.add, 1) == total
+
+
+async def test_a_server_for_development_grows_and_stored_names_win(site):
+    """Whether a server has `join` does not change its name."""
+    async with serve(site, "n1", listen=None) as counter:
+        await counter.do(Counter.add, 40)
+    async with serve(site, "n1", join=site.members.values()) as first:
+        await start(site, "n2", "n3")
+        await site.wait_whole(site.members)
+        await site.stop("n2")
+        async with serve(site, "n2") as second:
+            assert (first.server.id, second.server.id) == ("n1", "n2")
+            assert await second.do(Counter.add, 1) == 42
+
+
+async def test_a_server_of_another_cluster_does_not_start(site):
+    """It has once run without `join`."""
+    real, stray = await start_alone(site, "n1"), await start_alone(site, "n2")
+    await site.stop("n2")
+    with pytest.raises(quorum.ConfigError, match=f"{stray}.*{real}"):
+        async with serve(site, "n2", join=site.members.values()):
+            pytest.fail("it could grant a lock now")
+
+
+async def test_a_stray_server_stops_when_its_seeds_return_and_they_go_on(site):
+    """It is among their seeds too, and was the first to start after a power cut."""
+    real, stray = await start_alone(site, "n1"), await start_alone(site, "n3")
+    await start(site, "n2", join=site.members["n1"])
+    pair = {name: site.members[name] for name in ("n1", "n2")}
+    await site.wait_whole(pair)
+    await site.stop(*NAMES)
+
+    async def run_stray():
+        async with serve(site, "n3", join=site.members.values()):
+            site.nursery.start_soon(start, site, *pair)
+            await wait_until(lambda: False)
+
+    with pytest.raises(quorum.ConfigError, match=f"{stray}.*{real}"):
+        await run_stray()
+    await wait_until(lambda: len(site.running) == 2)
+    await site.wait_whole(pair)
+
+
+async def test_a_client_is_not_ready_while_its_own_server_is_not(site, monkeypatch):
+    """Its calls succeed through the other machines."""
+    await site.found()
+    monkeypatch.setenv("QUORUM_SERVERS", site.members["n3"])
+    async with quorum.connect() as client:
+        await client.status()
+        assert await client.is_ready()
+        await site.stop("n3")
+        await client.do(Counter.add, 1)
+        assert not await client.is_ready()
