@@ -81,3 +81,55 @@ def test_a_worker_uses_the_client_that_its_parent_has_connected(style):
     program = [sys.executable, "-c", PROGRAM, str(*free_ports(1)), style]
     done = subprocess.run(program, capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stdout) == (0, "4\n"), done.stderr
+
+
+HELD_LOCKS = """
+import os, signal, threading, time
+from quorumkit.bridge.portal import open_portal
+from quorumkit import bridge, caching
+
+bridge.portal.FORK_SECONDS_MAX = 60
+lock, begun = threading.Lock(), threading.Semaphore(0)
+
+class Slow:
+    seconds = 999
+    @caching.cached_property
+    def value(self):
+        if self.seconds:
+            begun.release(), time.sleep(self.seconds)
+
+def hold():
+    with lock:
+        begun.release(), time.sleep(0.5)
+
+with open_portal() as portal:
+    threading.Thread(target=lambda: Slow().value, daemon=True).start()
+    portal.call_soon(hold)
+    begun.acquire(), begun.acquire()
+    if not os.fork():
+        signal.alarm(20)
+        Slow.seconds = 0
+        Slow().value, lock.acquire()
+        os._exit(0)
+    assert os.wait()[1] == 0
+"""
+
+
+def test_a_fork_inherits_no_held_lock():
+    """The trio thread is within a library, and another thread computes a property."""
+    subprocess.run([sys.executable, "-c", HELD_LOCKS], check=True, timeout=120)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "from quorum.blocking import connect; connect('127.0.0.1:1').open()",
+        "from catalog.balancer.connection import Background; Background('balancers', None)",
+    ],
+)
+def test_under_mod_wsgi_the_error_names_the_setting(code):
+    """By default it replaces `signal.signal` with a function that does nothing."""
+    host = "import signal, sys; sys.modules['mod_wsgi'] = sys; signal.signal = lambda *_: None\n"
+    line = [sys.executable, "-c", host + code]
+    done = subprocess.run(line, capture_output=True, text=True, check=False, timeout=120)
+    assert "WSGIRestrictSignal Off" in done.stderr

@@ -6,11 +6,13 @@ not found a second cluster, although its settings are the same.
 
 from __future__ import annotations
 
-from contextlib import closing
+import os
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
 from quorum.core.log import Log
+from quorum.core.messages import Members
 from quorum.errors import AlreadyFounded, ConfigError, StorageError
 from quorum.storage.disk import RealDisk
 from quorum.storage.journal_files import first_opening, read_segments
@@ -37,17 +39,40 @@ def init(directory: str | Path) -> None:
         raise ConfigError("the path of the directory is empty: give one")
     path = fixed_path(directory)
     RealDisk().make_directory(path)
-    if has_journal(path):
+    if not is_new(path):
         _discard_unused_journal(path)
     write_durably(path / INIT_FILE, b"The next server in this directory founds a cluster.\n")
 
 
-def has_journal(directory: Path) -> bool:
-    """Return whether a server has ever started in this directory."""
-    return directory.is_dir() and any(n.startswith("journal-") for n in RealDisk().names(directory))
+def wants_to_found(directory: Path) -> bool:
+    """Return whether `init` has been called for the next start."""
+    # Unlike `Path.exists`, this leaves it to the storage to report a lack of permissions.
+    return os.path.exists(directory / INIT_FILE)  # noqa: PTH110
 
 
-def stored_log(directory: Path) -> Log | None:
+def forget_init(directory: Path) -> None:
+    """Delete the file, once it has had its effect or is not needed."""
+    if wants_to_found(directory):
+        (directory / INIT_FILE).unlink()
+
+
+def is_new(directory: Path) -> bool:
+    """Return whether it is certain that no server has ever started in this directory."""
+    try:
+        return not any(name.startswith("journal-") for name in RealDisk().names(directory))
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
+def stored_members(directory: Path) -> Members:
+    """Return the members in the journal, or none. The storage reports errors, under its lock."""
+    with suppress(StorageError, OSError, ValueError):
+        if (log := _stored_log(directory)) is not None:
+            return log.members
+    return Members()
+
+
+def _stored_log(directory: Path) -> Log | None:
     """Return the log of a stopped server; None if it has no journal with a readable opening."""
     if (opening := first_opening(RealDisk(), directory)) is None:
         return None
@@ -64,7 +89,7 @@ def _discard_unused_journal(directory: Path) -> None:
     except BlockingIOError:
         raise StorageError(f"a server is using {directory}: stop it first") from None
     with closing(lock):
-        log = stored_log(directory)
+        log = _stored_log(directory)
         if log is None or log.last_index or log.members.everyone:
             raise AlreadyFounded(
                 f"{directory} belongs to a cluster already, and was not changed: just start its "
