@@ -34,7 +34,7 @@ class _UnlockedProperty(functools.cached_property[Any]):
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         if instance is None:
             return self
-        return vars(instance).setdefault(self.attrname, self.func(instance))
+        return vars(instance).setdefault(str(self.attrname), self.func(instance))
 
 
 if TYPE_CHECKING or sys.version_info >= (3, 12):

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from quorum.core.messages import Members
-from quorum.errors import ConfigError, QuorumError
+from quorum.errors import ConfigError, QuorumError, WrongCluster
 from quorum.log import log_event
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import BaseTls
@@ -26,6 +26,7 @@ from quorum.remote.greetings import Answers, greet_all
 from quorum.trio.server import Server
 from quorumkit.addresses import Address, format_address
 from quorumkit.cluster_ids import succeeds
+from quorumkit.dialler.policy import DialError
 from quorumkit.nursery import background_tasks
 from quorumkit.outage import Outage
 
@@ -106,7 +107,9 @@ class Joiner:
                 if now.leader is None and not now.removed:
                     await self._ask(seed)
             except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
-                why = str(error)
+                why, causes = str(error), error.errors if isinstance(error, DialError) else ()
+                if not now.cluster_id and any(isinstance(each, WrongCluster) for each in causes):
+                    raise ConfigError(f"this server stops, as it cannot join: {why}") from error
                 if self._server.leader is None and outage.failed(why, trio.current_time()):
                     text = "%(server)s cannot join through %(address)s, and keeps trying: %(error)s"
                     log_event(WARNING, "join_failed", text, server=name, address=seed, error=why)

@@ -103,12 +103,16 @@ async def test_a_server_that_listens_everywhere_joins_with_the_address_that_it_c
     await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
 
 
-async def test_a_server_of_another_application_is_not_added(site, caplog):
-    """The names of their clusters differ."""
+async def test_a_server_of_another_application_is_not_added(site):
+    """The names of their clusters differ. It stops, and names both."""
     await start(site, "n1")
     await site.running["n1"].do(Counter.add, 1)
-    await start(site, "n2", cluster="other")
-    await wait_until(lambda: "n2 cannot join through" in caplog.text)
+    addresses = {"listen": site.members["n2"], "join": site.members["n1"]}
+    with pytest.raises(quorum.ConfigError, match=r"'counter'.*'other'"):
+        async with quorum.serve(
+            Counter(), directory=site.home / "n2", cluster="other", **addresses
+        ):
+            await wait_until(lambda: False)
     await site.wait_whole({"n1": site.members["n1"]})
 
 
