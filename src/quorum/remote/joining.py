@@ -104,7 +104,8 @@ class Joiner:
             now = self._server.statistics()
             self._has_been_member |= bool(now.cluster_id)
             try:
-                if now.leader is None and not now.removed:
+                is_founding = not now.cluster_id and now.members.voters == (name,)
+                if now.leader is None and not (now.removed or is_founding):
                     await self._ask(seed)
             except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
                 why, causes = str(error), error.errors if isinstance(error, DialError) else ()
