@@ -103,3 +103,4 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--config", dest="file", type=Path, help="TOML; see `quorum.serve`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
     add_application(parser)
+    parser.usage = "%(prog)s MODULE:CLASS [OPTION ...] [-- COMMAND ...]"

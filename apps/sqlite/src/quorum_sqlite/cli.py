@@ -111,6 +111,7 @@ def _parser() -> ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
 
     serving = commands.add_parser("serve", help="run a server until SIGTERM or SIGINT")
+    serving.usage = "%(prog)s [OPTION ...] [-- COMMAND ...]"
     add_application(serving)
     add = serving.add_argument
     add("--data-dir", dest="directory", help="this server's directory")
