@@ -142,9 +142,6 @@ class Tls(BaseTls):
     def _is_client(self, names: Collection[str], /) -> bool:
         return not set(self.clients).isdisjoint(names)
 
-    def __reduce__(self) -> tuple[object, ...]:
-        return type(self), (self.certificate, self.key, self.authority, self.clients)
-
     def _log_old_files_in_use(self, error: Exception) -> None:
         text = (
             "the changed certificate %(certificate)s cannot be used, the old one stays: %(error)s"

@@ -15,7 +15,7 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from functools import cached_property, wraps
+from functools import wraps
 from hashlib import blake2b
 from typing import (
     Any,
@@ -55,6 +55,7 @@ from quorum.objects.shared_objects import share, shared_places
 from quorum.objects.transactions import in_transaction
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
+from quorumkit.caching import cached_property
 from quorumkit.functions import is_deferred, signature_of
 
 P = ParamSpec("P")
