@@ -21,8 +21,8 @@ class PrivateContext(_Standard):
 
     # The standard setters look up the name `ssl.SSLContext` to reach its base class, and call
     # themselves for ever once it is replaced. So use the attributes of that base class directly.
-    minimum_version = super(_Standard, _Standard).minimum_version  # type: ignore[misc]
-    verify_mode = super(_Standard, _Standard).verify_mode  # type: ignore[misc]
+    minimum_version = super(_Standard, _Standard).minimum_version
+    verify_mode = super(_Standard, _Standard).verify_mode
 
 
 class SecretContext(PrivateContext):

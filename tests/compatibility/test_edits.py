@@ -129,7 +129,7 @@ EDITS = {
         from_log="run the release that has it once",
     ),
     "narrow str to a literal": Edit(
-        row(kind=(str, "a")), row(kind=(Literal["a"], "a")), {"kind": "b"}, "kind` = 'b'"
+        row(kind=(str, "a")), row(kind=(Literal["a"], "a")), {"kind": "b"}, r"kind` = \.\.\."
     ),
     "add a member to an enum": Edit(TWO, THREE, UDP, {"kind": Three.udp}),
     "remove an unused member": Edit(THREE, TWO, {"kind": Three.udp}, UDP),

@@ -14,7 +14,7 @@ pytestmark = both
 
 
 @pytest.fixture
-async def servers(nursery, autojump_clock, kind):
+async def servers(nursery, kind):
     return Servers(nursery, kind, "abc")
 
 
@@ -23,7 +23,7 @@ async def restart(servers, release, name):
     await servers.start(release, name)
 
 
-async def test_a_call_that_a_member_lacks_is_refused(servers):
+async def test_a_call_that_a_member_lacks_is_refused(autojump_clock, servers):
     """That holds at each server, also while the member is down, and ends with the rollback."""
     await servers.start(NEW, "abc")
     await write(servers, "a", NEW, "first", {})
@@ -45,7 +45,9 @@ async def test_a_call_that_a_member_lacks_is_refused(servers):
         await check(servers, name, ["first", "second"], {})
 
 
-async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(servers):
+async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(
+    autojump_clock, servers
+):
     """Calls that leave the new field at its default go on."""
     new = row(port=PORT, gpu=(str, ""))
     await servers.start(new, "abc")
@@ -60,7 +62,9 @@ async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(serv
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(servers, end):
+async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(
+    autojump_clock, servers, end
+):
     """The calls are from before its end, and from the time in which it was down."""
     await servers.start(NEW, "abc")
     await write(servers, "b", NEW, "first", {})
@@ -76,7 +80,7 @@ async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(server
     await check(servers, "a", ["first", "second"], {})
 
 
-async def test_a_leader_that_meets_such_a_call_steps_down(servers):
+async def test_a_leader_that_meets_such_a_call_steps_down(autojump_clock, servers):
     """The call was encoded before the rollback, so it was not refused."""
     await servers.start(NEW, "abc")
     late = servers.running["b"].encode(NEW.row(name="late"))
@@ -90,7 +94,7 @@ async def test_a_leader_that_meets_such_a_call_steps_down(servers):
         await check(servers, name, ["late"], {})
 
 
-async def test_without_a_server_that_has_the_call_all_stop_with_their_data(servers):
+async def test_without_a_server_that_has_the_call_all_stop_with_their_data(autojump_clock, servers):
     """They were killed, and went back together."""
     await servers.start(NEW, "abc")
     await write(servers, "b", NEW, "first", {})
@@ -106,7 +110,7 @@ async def test_without_a_server_that_has_the_call_all_stop_with_their_data(serve
     await check(servers, "a", ["first"], {})
 
 
-async def test_a_state_that_it_would_lose_stops_the_server(servers):
+async def test_a_state_that_it_would_lose_stops_the_server(autojump_clock, servers):
     """The newer release starts again."""
     new = row(port=PORT, gpu=(str, ""))
     await servers.start(new, "abc")
@@ -118,3 +122,14 @@ async def test_a_state_that_it_would_lose_stops_the_server(servers):
 
     await servers.start(new, "a")
     await check(servers, "a", ["first"], {"gpu": "large"})
+
+
+async def test_a_release_is_not_recorded_while_a_member_has_another_one(autojump_clock, servers):
+    """So its new calls are refused even by a server that has not heard from that member yet."""
+    await servers.start(OLD, "abc")
+    await restart(servers, NEW, "a")
+    leader = await servers.running["a"].server.wait_leader()
+    await servers.running[leader].server.transfer_leadership("a")
+    await trio.sleep(3)
+    with pytest.raises(ValueError, match="is new in this release"):
+        await write(servers, "a", NEW, "refused", {})

@@ -124,7 +124,10 @@ def open_registry(address, directory, files=None):
 
 PORTS = pytest.mark.parametrize(
     ("open_server", "kinds"),
-    [(open_class, ["raft", "client"]), (open_registry, ["raft", "client", "agent"])],
+    [
+        (open_class, ["raft", "client"]),
+        pytest.param(open_registry, ["raft", "client", "agent"], marks=pytest.mark.long),
+    ],
     ids=["class", "registry"],
 )
 ADMITTED = {
@@ -160,11 +163,24 @@ async def test_a_client_refuses_a_server_of_the_systems_authority(credentials, a
             await client.do(Counter.add, 1)
 
 
+async def test_a_server_that_is_listed_as_a_client_can_join(credentials, address, tmp_path):
+    """It adds itself as a client, and then calls as a member."""
+    tls = quorum.Tls(*credentials.files(credentials.own, CLIENT))
+    settings = {"name": "web", "listen": "127.0.0.1:0", "directory": tmp_path / "web"}
+    async with (
+        open_class(address, tmp_path / "ann", credentials.files(credentials.own, SERVER)),
+        quorum.serve(Counter(), join=f"ann={address}", cluster=CLUSTER, tls=tls, **settings) as web,
+    ):
+        assert 1 == await web.do(Counter.add, 1)
+
+
 @pytest.mark.long
 def test_the_same_holds_if_ssl_was_changed_before_our_import():
     """pip-system-certs does that when the interpreter starts."""
     program = "import truststore; truststore.inject_into_ssl(); import pytest; exit(pytest.main())"
-    subprocess.run([sys.executable, "-c", program, __file__, "-k", "truststore"], check=True)
+    subprocess.run(
+        [sys.executable, "-c", program, __file__, "-m", "", "-k", "truststore"], check=True
+    )
 
 
 @PORTS

@@ -82,6 +82,7 @@ def migrations_not_compared(patch):
     )
 
 
+ROLLBACKS = "tests/compatibility/test_rollbacks.py::"
 CHANGES = "tests/compatibility/test_changes.py"
 EDITS = "tests/compatibility/test_edits.py"
 
@@ -104,7 +105,7 @@ def changed_default_accepted(patch):
     patch.setattr(ActiveSchema, "check_follows", lambda *_: None)
 
 
-@broken(Named(f"{CHANGES}::test_an_addition_works_once_all_servers_have_it"))
+@broken(Named(ROLLBACKS + "test_a_release_is_not_recorded_while_a_member_has_another_one"))
 def other_releases_overlooked(patch):
     """Records the leader's schema while other servers have an older one."""
     patch.setattr("quorum.core.extensions.statistics.other_releases", lambda _state: ())
@@ -138,9 +139,6 @@ def renumbered_enum_overlooked(patch):
 def inner_commands_share_an_index(patch):
     """Gives the calls of an entry one number, although each takes a lock, whose token it is."""
     patch.setattr(Replicated, "_next_moment", lambda _, index, stamp: Moment(index, stamp / 1000))
-
-
-ROLLBACKS = "tests/compatibility/test_rollbacks.py::"
 
 
 @broken(Named(ROLLBACKS + "test_a_call_that_a_member_lacks_is_refused"))

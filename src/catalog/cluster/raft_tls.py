@@ -38,7 +38,8 @@ class ServersOnly(quorum.Tls):
             )
         return secure
 
-    def _is_client(self, names: Collection[str], /) -> bool:
+    def is_client(self, names: Collection[str], /) -> bool:
+        """Here the role decides, because servers are among the `clients` too."""
         return self.role not in names
 
     def _checked(self, stream: TlsStream) -> TlsStream:

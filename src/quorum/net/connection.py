@@ -23,7 +23,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import NoReturn, TypeAlias
 
 import trio
@@ -214,14 +214,14 @@ async def greet(
 
 
 async def welcome(
-    stream: Stream, ours: Hello, *, limit: int, names: Collection[str] | None = None
+    stream: Stream, ours: Hello, *, limit: int, check: Callable[[Hello], None] | None = None
 ) -> tuple[Hello, FrameReader]:
     """Do the acceptor's side of the handshake.
 
-    With TLS, `names` are those in the peer's certificate, and the magic was already read.
+    With TLS, the magic was already read.
 
     A peer of another cluster gets our Hello too, so that both ends can log the mismatch. A peer
-    whose name is not in its certificate gets no reply.
+    for which `check` raises gets no reply.
     """
     start = b""
     if isinstance(stream, trio.SocketStream):
@@ -231,12 +231,8 @@ async def welcome(
             raise ProtocolError(NO_TLS_HERE)
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)
-    if names is not None:
-        sender = decode_hello(bodies[0], ours=ours).sender
-        if sender not in names:
-            raise ProtocolError(
-                f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
-            )
+    if check is not None:
+        check(decode_hello(bodies[0], ours=ours))
     await stream.send_all(frame(encode_hello(ours)))
     if len(bodies) > 1 or reader.buffered:
         raise ProtocolError("the caller did not wait for an answer")

@@ -55,9 +55,11 @@ from quorum.net.tls import Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import WILDCARDS, Address, check_address, format_address, parse_address
+from quorumkit.certificates import certificate_names, uses_secret
 from quorumkit.dialler import DialError, Dialler, on_trio
 from quorumkit.listeners import open_tcp_listeners, peer_host
 from quorumkit.outage import Outage
+from quorumkit.streams import TlsStream
 
 __all__ = ["MAGIC", "TcpLinks"]
 
@@ -367,7 +369,8 @@ class TcpLinks(FindsCluster):
 
     async def _serve_peer(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
         if hello.purpose is Purpose.PROBE:
-            await self.announcer.answer_probe(stream, reader)
+            if not self._is_client(stream, hello):
+                await self.announcer.answer_probe(stream, reader)
             return
         if hello.identity.server_id and hello == self._hello(hello.purpose):
             return  # this server has called itself, at an address that a peer had before
@@ -392,8 +395,30 @@ class TcpLinks(FindsCluster):
         if self.tls is None:
             return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
         stream = await self.tls.accept(raw)
-        names = self.tls.server_names(stream, members={self.id, *self.peer_addresses})
-        return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, names=names)
+        if uses_secret(stream):
+            return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX)
+        check = partial(self._check_certificate, stream)
+        return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, check=check)
+
+    def _check_certificate(self, stream: TlsStream, hello: Hello) -> None:
+        """A caller need not be a known member, because we may be new, or behind its addition."""
+        sender, names = hello.sender, certificate_names(stream)
+        if sender not in names:
+            raise ProtocolError(
+                f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
+            )
+        # A server that joins is a client at first, and probes us only to see our greeting.
+        if self._is_client(stream, hello) and hello.purpose is not Purpose.PROBE:
+            raise ProtocolError(
+                f"{sender} calls as a server, but has the certificate of a client. If it has "
+                f"become a member, take its name out of `clients`, and restart this server"
+            )
+
+    def _is_client(self, stream: Stream, hello: Hello) -> bool:
+        if self.tls is None or hello.sender in (self.id, *self.peer_addresses):
+            return False
+        assert isinstance(stream, TlsStream)
+        return self.tls.is_client(certificate_names(stream))
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"

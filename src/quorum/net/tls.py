@@ -78,20 +78,8 @@ class BaseTls:
         """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
         return await self.accept_client(stream)
 
-    def server_names(self, stream: TlsStream, members: set[str]) -> Collection[str] | None:
-        """Return the names under which the other end may call as a server; None for any.
-
-        Raise `ProtocolError` if it is a client. A name need not be among the known `members`,
-        because a server that is new or behind does not know its leader yet.
-        """
-        if uses_secret(stream):
-            return None
-        names = certificate_names(stream)
-        if self._is_client(names) and members.isdisjoint(names):
-            raise ProtocolError("it calls as a server, but has the certificate of a client")
-        return names
-
-    def _is_client(self, _names: Collection[str], /) -> bool:
+    def is_client(self, _names: Collection[str], /) -> bool:
+        """Return whether a certificate with these names is that of a client."""
         return False
 
     async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
@@ -139,7 +127,8 @@ class Tls(BaseTls):
                 f"authority {self.authority}: {error}"
             ) from error
 
-    def _is_client(self, names: Collection[str], /) -> bool:
+    def is_client(self, names: Collection[str], /) -> bool:
+        """Return whether one of these names is among the `clients`."""
         return not set(self.clients).isdisjoint(names)
 
     def _log_old_files_in_use(self, error: Exception) -> None:

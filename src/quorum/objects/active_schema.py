@@ -75,6 +75,8 @@ def needed_by_data(error: Untranslatable, where: str) -> str:
     """Return why this release cannot read some stored data, and what the user can do."""
     if error.is_absent:
         return f"{where} has {error}: give that field a default that is the same each time"
+    if not isinstance(error.value, int | float | None):  # it may be a password, and is logged
+        error = error.without_values()
     remedy = (
         "give it its former type again. To convert the stored values, add a field with the new "
         'type, and fill that as the guide "Changing your class" shows'

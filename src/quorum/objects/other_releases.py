@@ -14,12 +14,14 @@ from typing import Any, Final
 import cbor2
 
 from quorum.core.messages import NodeId
-from quorum.objects.active_schema import UNTIL_ALL, Schemas, encode_schemas
+from quorum.objects.active_schema import Schemas, encode_schemas
 from quorum.objects.schema import Schema
 from quorum.objects.translation import Purpose, Translator, Untranslatable
 
 UNPACKED_BYTES_MAX: Final = 16 << 20
 """The limit for the schemas of one member, after they were decompressed."""
+
+_ADVICE: Final = "it works once all servers run this release. In a rollback, roll its caller back"
 
 
 class OtherReleases:
@@ -53,10 +55,10 @@ class OtherReleases:
         """Return why some member could not apply this call; an empty text if all could."""
         for member, readers in self._readers.items():
             if command not in readers:
-                return f"{member} runs a release without the command {command!r}; {UNTIL_ALL}"
+                return f"{member} runs a release without the command {command!r}; {_ADVICE}"
             try:
                 readers[command].translate(arguments)
             except Untranslatable as error:
                 what = f"{error.without_values()} in {command!r}"
-                return f"{member} runs a release that cannot read {what}; {UNTIL_ALL}"
+                return f"{member} runs a release that cannot read {what}; {_ADVICE}"
         return ""

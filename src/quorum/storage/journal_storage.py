@@ -218,9 +218,8 @@ class JournalStorage:
                 WARNING,
                 "journal_cut",
                 "%(server)s has cut %(bytes)d bytes of an incomplete write off its journal, which "
-                "now ends at entry %(index)d. After a crash that is normal, and nothing was "
-                "acknowledged. Otherwise check the disk: it has damaged the last write, which only "
-                "the other servers have now",
+                "now ends at entry %(index)d. After a crash that is normal. Otherwise check the "
+                "disk: it has damaged the last write, which only the other servers have now",
                 server=self.node,
                 bytes=self.report.dropped_bytes,
                 index=recovered.entries.last,

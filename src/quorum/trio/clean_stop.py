@@ -65,10 +65,12 @@ def _answers_alone(statistics: Statistics) -> bool:
 
 
 async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:
+    # In a tie no snapshot is sent, so a server that is behind needs our log to catch up.
+    base = loop.core.snapshot_mark if loop.core.statistics().difference else mark
     with trio.move_on_after(SAVE_SECONDS_MAX):
         await loop.storage.save_snapshot(mark, data)
         (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log
-        await loop.storage.trim(Trim(mark, mark.index + 1, mark.term))
+        await loop.storage.trim(Trim(mark, base.index + 1, base.term))
         return
     raise TimeoutError(f"the disk has not finished within {SAVE_SECONDS_MAX:g} s")
 

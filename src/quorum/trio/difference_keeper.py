@@ -44,8 +44,7 @@ async def keep_differences(loop: Loop) -> None:
             await _record(loop, recorded := difference)
         async with background_tasks() as nursery:
             if difference is not None:
-                if difference.outvoted:
-                    nursery.start_soon(_allow_repair, loop, difference)
+                nursery.start_soon(_allow_repair, loop, difference)
                 nursery.start_soon(_await_operator, loop, difference)
             await loop.verdict.wait()
 

@@ -41,12 +41,14 @@ PATIENCE_TIMEOUTS: Final = 20
 """Election timeouts without a leader after which a server that needs the state stops."""
 
 
-def without_tail(found: Recovered) -> Recovered:
+def without_tail(found: Recovered, record: AppliedRecord | None) -> Recovered:
     """Drop the entries that the snapshot covers, so that no other server gets and applies them.
 
     An earlier release may have applied these entries, and the present code could give another
-    result. A follower that needs them gets the snapshot instead.
+    result. A follower that needs them gets the snapshot instead, except in a tie.
     """
+    if record and record.difference and not record.difference.outvoted:
+        return found
     entries = found.entries.slice(found.mark.index + 1, found.entries.last + 1)
     return evolve(found, entries=entries, base_term=found.mark.term)
 

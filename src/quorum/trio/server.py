@@ -654,7 +654,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     )
     applied = kept.index if kept else 0
     if code is not None:
-        recovered = without_tail(recovered)
+        recovered = without_tail(recovered, record)
         applied = applied_index_of(record, recovered)
     core = Raft(
         id,

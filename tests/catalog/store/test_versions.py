@@ -246,7 +246,7 @@ async def test_an_old_leader_refuses_a_new_command_as_a_new_leader_does(
 def test_a_server_stops_at_an_entry_that_it_does_not_know(entry):
     """If it skipped the entry, it would differ from the other servers for good."""
     store = ReplicatedStore([FIRST])
-    with pytest.raises(MachineTooOld, match=r"log entry 2 .* its data is intact"):
+    with pytest.raises(MachineTooOld, match=r"log entry 2.* keeps its data"):
         write(store, Add(1), entry, Add(1))
 
     assert (1, 1) == (store.applied, store.find(Value())[0])

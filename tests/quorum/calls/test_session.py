@@ -264,11 +264,12 @@ async def test_a_command_is_applied_once_over_a_change_of_leaders_and_a_snapshot
     await cluster.stop(behind)
     async with open_at(cluster) as session:
         assert ("a", 1) == await session.propose(b"a")
+        used_at = leader.applied_index
         for number in range(20):
             await leader.propose(b"%d" % number)
         await cluster.start(behind)
         await cluster.servers[behind].wait_applied(leader.applied_index)
-        assert cluster.servers[behind].statistics().first_index > session.id
+        assert cluster.servers[behind].statistics().first_index > used_at
         await leader.transfer_leadership(behind)
         await cluster.servers[behind].read_barrier()
         again = command_request(session.id, 1, 1, b"a")

@@ -514,7 +514,7 @@ def test_a_named_tuple_whose_items_have_changed_places_is_refused():
     snapshot = two_releases(Place, [Place(1, 2)])[0].snapshot()
 
     two_releases(Renamed, [])[1].restore(snapshot)
-    with pytest.raises(MachineTooOld, match=r"= \(1, 2\), which this release would lose"):
+    with pytest.raises(MachineTooOld, match=r"= \.\.\., which this release would lose"):
         two_releases(Swapped, [])[1].restore(snapshot)
 
 

@@ -315,7 +315,7 @@ def test_a_new_command_is_refused_until_the_cluster_is_upgraded():
     ("payload", "words"),
     [
         (encode(NewAccount.close), "entry 1 asks for 'close', which Account does not have"),
-        (encode(NewAccount.deposit, 5, 1), "entry 1 asks for Account.pay with .*fee"),
+        (encode(NewAccount.deposit, 5, 1), "entry 1 asks for Account.pay with arguments"),
     ],
 )
 def test_a_server_stops_before_what_it_does_not_know(payload, words):

@@ -53,7 +53,7 @@ async def test_a_server_returns_at_a_new_address(site, disk, host):
         await site.running["n2"].read(Counter.get)
         await site.stop("n1", "n2")
         await site.start("n1", "n2")
-        await site.start("n3", disk=disk, listen=new.replace("127.0.0.1", host))
+        await site.start("n3", disk=disk, listen=new.replace("127.0.0.1", host), insecure=True)
         await site.wait_whole(site.members | {"n3": new})
 
 

@@ -330,6 +330,20 @@ async def test_two_of_three_that_differ_report_it_and_the_third_decides(autojump
         assert cluster.servers[victim].statistics().last_difference.outvoted
 
 
+async def test_the_third_server_decides_a_tie_after_the_others_have_restarted(autojump_clock):
+    """Their clean stops keep the log that it needs."""
+    async with running() as (cluster, leader, (follower, absent)):
+        await write(cluster, leader, 1)
+        await cluster.stop(absent)
+        cluster.machines[leader].total += 1000
+        await write(cluster, leader, 7)
+        for name in (follower, leader):
+            await cluster.stop(name)
+        await cluster.start()
+        await trio.sleep(15)
+        await expect_whole(cluster, 80)
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_copy_of_the_leaders_state_does_not_decide_a_tie(autojump_clock, restarts):
     """The third server needs a snapshot, so it knows nothing of the right state."""
@@ -612,5 +626,5 @@ async def test_a_large_state_is_compared_outside_the_event_loop(fork):
         assert Replicated(large()).is_large()
         cluster.machines[victim].padding[7] = 0
         with trio.fail_after(60):
-            while not check(cluster.servers[victim].statistics()).why.count("majority"):  # noqa: ASYNC110
+            while not check(cluster.servers[victim].statistics()).why.count("the right one"):  # noqa: ASYNC110
                 await trio.sleep(0.05)

@@ -17,7 +17,6 @@ from quorum import (
     ConfigError,
     JournalStorage,
     MachineFailed,
-    MachineTooOld,
     Members,
     MemoryNetwork,
     MemoryStorage,
@@ -176,7 +175,7 @@ class Waker(Sleeper):
         """A new command that lacks its `since` version."""
 
 
-async def test_a_blocking_command_is_named_in_the_log(caplog, monkeypatch):
+async def test_a_blocking_command_is_logged(caplog, monkeypatch):
     """The log line has the index, the duration and advice. A quick command causes none."""
     monkeypatch.setattr(applier, "SLOW_SECONDS", SLOW_SECONDS)  # other tests run without a limit
     naps: list[float] = []
@@ -190,7 +189,7 @@ async def test_a_blocking_command_is_named_in_the_log(caplog, monkeypatch):
         await replica.do(Sleeper.nap, 0.2)
     (line,) = (record.message for record in caplog.records if record.levelno >= logging.WARNING)
     assert "took 0.2 s" in line
-    assert "nap" in line
+    assert "for entries" in line
     assert "do slow work before a command is proposed" in line
 
 
@@ -222,8 +221,8 @@ async def test_a_slow_snapshot_is_named_in_the_log(caplog, monkeypatch, autojump
     assert "return it in chunks" in caplog.text
 
 
-async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
-    """A founder that comes too late stops before a command that it lacks, and says what to do."""
+async def test_an_older_release_skips_no_unknown_command(autojump_clock, caplog):
+    """A founder that comes too late takes the leader's state, and says why."""
     network, names = MemoryNetwork(), ("ann", "bob", "cem")
 
     def opened(name, state):
@@ -232,11 +231,10 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
 
     async with opened("ann", Waker()) as ann, opened("bob", Waker()):
         await ann.do(Waker.wake)
-        with pytest.raises(MachineTooOld) as caught:
-            async with opened("cem", Sleeper()):
-                await trio.sleep_forever()
-    assert "asks for 'wake', which Sleeper does not have" in str(caught.value)
-    assert "run the release that has it" in str(caught.value)
+        async with opened("cem", Sleeper()) as cem:
+            await cem.do(Sleeper.nap, 0)
+            assert cem.server.counters().snapshots_received
+    assert "asks for 'wake', which Sleeper does not have" in caplog.text
 
 
 @define

@@ -10,6 +10,7 @@ from quorum.core.effects import Report
 from quorum.core.messages import NodeId
 from quorum.core.progress import Mode, Progress
 from quorum.core.state import State
+from quorum.errors import END_A_TIE
 
 REVIEW_SECONDS = 10.0
 """The time that a member has to catch up. An ordinary restart takes less."""
@@ -56,6 +57,8 @@ def _why_behind(state: State, peer: Progress) -> str:
         return ""
     if state.now - peer.contact >= state.config.election_timeout:
         return "it does not answer. Check that it runs, and that its address can be reached"
+    if state.comparison.is_tied and peer.match + 1 < state.log.first:
+        return f"it needs a snapshot, and gets none while the states differ. {END_A_TIE}"
     if peer.mode is Mode.SNAPSHOT or peer.next < state.log.first or peer.match < peer.snapshot:
         return "it needs a snapshot, which has not arrived yet. Each failed transfer is logged"
     return "it answers, but its network, its disk or its state machine is too slow"
