@@ -43,7 +43,7 @@ def state_not_saved_at_a_stop(patch):
 @broken(Named(EDITED + "test_a_server_that_joins_after_an_edit_runs_no_old_command"))
 def old_commands_sent_to_a_new_server(patch):
     """A restarted leader keeps the log before its snapshot."""
-    patch.setattr(server, "without_tail", lambda found: found)
+    patch.setattr(server, "without_tail", lambda found, _record: found)
 
 
 @broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))

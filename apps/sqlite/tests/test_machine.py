@@ -189,7 +189,7 @@ def test_a_damaged_checkpoint_and_a_foreign_snapshot_are_refused(tmp_path):
     machine, checkpoint = opened(tmp_path), tmp_path / "checkpoint"
     machine.sync(1)
     checkpoint.write_bytes(checkpoint.read_bytes().replace(b"index\x01", b"index\x02"))
-    with pytest.raises(StorageError, match="empty directory"):
+    with pytest.raises(StorageError, match=r"move everything out of .* start this server"):
         opened(tmp_path)
     with pytest.raises(UnsupportedFormat, match="quorum-sqlite import"):
         machine.restore(b"SQLite format 3".ljust(PAGE))

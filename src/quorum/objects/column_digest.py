@@ -48,8 +48,10 @@ def _pieces(column: Column, size: int, kind: Type, schema: Schema) -> Iterator[A
     yield column[0]
     match column:
         case ["records", fields]:
-            for name, field in node.fields.items():
-                yield from _pieces(fields[name], size, field.type, schema)
+            yield {
+                name: list(_pieces(fields[name], size, field.type, schema))
+                for name, field in node.fields.items()
+            }
         case ["lists" | "dicts", packed_lengths, *parts]:
             lengths = read_plain(packed_lengths, size)
             yield lengths

@@ -65,12 +65,29 @@ def _called(command: bytes) -> str | None:
 
 def _place(one: bytes, other: bytes) -> str:
     """Return the first field in which two snapshots of replicated objects differ."""
-    ours, theirs = _plain(_without_sessions(one)), _plain(_without_sessions(other))
+    ours, theirs = _fields(one), _fields(other)
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for field, value in ours.items():
             if field in theirs and cbor2.dumps(value) != cbor2.dumps(theirs[field]):
                 return f", in `{field}` ({value!r:.100}, not {theirs[field]!r:.100})"
     return ""
+
+
+def _fields(state: bytes) -> Any:
+    """Decode a state. For the digest of an object, return the values in each field's columns."""
+    match _plain(_without_sessions(state)):
+        case ["records", dict(fields)]:
+            return {name: _without_kinds(pieces) for name, pieces in fields.items()}
+        case plain:
+            return plain
+
+
+def _without_kinds(pieces: list[Any]) -> Any:
+    match pieces:
+        case ["rows", [value]]:
+            return value
+        case _:
+            return [piece for piece in pieces if not isinstance(piece, str)]
 
 
 def _without_sessions(snapshot: bytes) -> bytes:

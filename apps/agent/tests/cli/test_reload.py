@@ -14,6 +14,7 @@ from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.cluster.requests import Leave, Reload
 from catalog.features.services.reconcile import SERVERS
+from quorumkit.secret import new_secret
 from tests.catalog.config.test_reload import PATIENCE
 
 
@@ -69,3 +70,20 @@ async def test_services_follow_the_file(tmp_path, eventually):
 
     assert (0, True) == (process.returncode, out is None)
     assert "Traceback" not in err
+
+
+@pytest.mark.long
+async def test_a_changed_secret_is_said_to_need_a_restart(tmp_path):
+    """Only its file has changed, and none of the settings."""
+    path, address = tmp_path / "agent.toml", f"127.0.0.1:{free_ports(1)[0]}"
+    key, secret = tmp_path / "site.key", new_secret()
+    key.write_text(secret)
+    write(path, address, "", more=f"secret_file = '{key}'")
+    with start(path) as process:
+        try:
+            assert any("listens on" in said for said in process.stderr)
+            key.write_text(new_secret())
+            async with connect(address, secret=secret) as client:
+                assert ("needs a restart: the changed secret",) == await client.ask(Reload())
+        finally:
+            process.kill()
