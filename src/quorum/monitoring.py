@@ -84,7 +84,7 @@ class Monitoring:
             case b"/health/ready":
                 readiness = check(self._server.statistics())
                 status = HTTPStatus.OK if readiness.ready else HTTPStatus.SERVICE_UNAVAILABLE
-                body = json.dumps(attrs.asdict(readiness)).encode()
+                body = json.dumps(attrs.asdict(readiness), separators=(",", ":")).encode()
                 return _Response(status, body, "application/json")
             case b"/metrics":
                 return self._metrics()

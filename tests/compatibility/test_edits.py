@@ -344,7 +344,11 @@ async def test_an_edited_command_ends_a_rollout(nursery, autojump_clock, kind, p
 @pytest.mark.parametrize(
     ("new", "fields", "refusal"),
     [
-        (row(port=PORT, gpu=(str, "")), {"gpu": "h100"}, "gpu` = 'h100', which this release would"),
+        (
+            row(port=PORT, gpu=(str, "")),
+            {"gpu": "h100"},
+            r"gpu` = \.\.\., which this release would",
+        ),
         (BASE._replace(has_archive=True, uses_archive=True), {}, "archive"),
     ],
     ids=["a field", "a part or a feature"],

@@ -11,6 +11,7 @@ from math import isfinite
 from typing import Any, Final
 
 from quorum.objects.object_graph import field_names
+from quorum.objects.table import Table
 
 SHOW: Final = "~show"
 """The name under which a client reads `select`. No method has such a name."""
@@ -38,6 +39,8 @@ def to_json(value: Any) -> bytes:
 
 
 def _named_parts(value: Any) -> dict[str, Any] | None:
+    if isinstance(value, Table):
+        value = value.scan()
     if (names := field_names(value.__class__)) is not None:
         return {name: getattr(value, name, None) for name in names}
     if isinstance(value, Mapping):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Hashable, Iterator, MutableMapping, MutableSequence, MutableSet
+from enum import Enum
 from functools import cached_property, partial
 from threading import Lock
 from typing import Any, Final, Generic, TypeVar, final, get_args, get_origin
@@ -74,7 +75,14 @@ class Table(Generic[K, V]):
     def distinct(self, attribute: str) -> list[Any]:
         """Return the sorted values, except None, for which `where` finds any row."""
         note_read(self, "distinct", attribute)
-        return sorted(value for value in self._index(attribute) if value is not None)
+        # Equal values can differ, like 9.9 and 9.90. Which of them an index holds depends on when
+        # this process has built it, so take each value from its first row.
+        values = [
+            next(own for own in _values_of(self._rows[keys[0]], attribute) if own == value)
+            for value, keys in self._index(attribute).items()
+            if value is not None and value == value  # noqa: PLR0124 - NaN equals nothing
+        ]
+        return sorted(values, key=_sortable)
 
     def scan(
         self, start: K | None = None, stop: K | None = None, limit: int | None = None
@@ -182,6 +190,15 @@ def _values_of(row: object, attribute: str) -> set[Hashable] | frozenset[Hashabl
         return set()
     value = None if attribute == _ALL else getattr(row, attribute)
     return value if isinstance(value, (set, frozenset)) else {value}
+
+
+def _sortable(value: Any) -> tuple[Any, ...]:
+    """Sort the members of an enum by their values, and None before all else in a tuple."""
+    if isinstance(value, Enum):
+        return _sortable(value.value)
+    if isinstance(value, tuple):
+        return (tuple(map(_sortable, value)),)
+    return () if value is None else (value,)
 
 
 def outside_tables(root: object) -> Iterator[Any]:

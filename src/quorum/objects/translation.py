@@ -222,7 +222,7 @@ class Translator:
             elif ours.kind == "record" and name not in ours.fields:
                 others[name] = item  # not a field, like the places of shared arguments
             elif not (self._drops(theirs, name) or cbor2.dumps(item) == default):
-                raise Untranslatable(item, name)
+                raise Untranslatable(item, name if isinstance(name, str) else "")
         for name, default in self._absent_fields(ours, theirs).items():
             if name not in fields:
                 if not default:

@@ -47,7 +47,8 @@ def _compare(ours: Members, answers: Answers) -> list[Greeting]:
     """Return the greetings from our cluster, or from any if we have none; see `check_seeds`.
 
     One stray machine among the seeds must not stop a healthy cluster. So a smaller cluster counts
-    only if all seeds lead elsewhere. The old servers of a recovered cluster never count.
+    only if all seeds lead elsewhere, or if it was recovered from ours. The old servers of a
+    recovered cluster never count.
     """
     same: list[Greeting] = []
     others: dict[Address, Members] = {}
@@ -58,7 +59,8 @@ def _compare(ours: Members, answers: Answers) -> list[Greeting]:
             elif not succeeds(ours.cluster_id, their_id):
                 others[address] = answer.members
     for address, theirs in others.items():
-        if len(others) == len(answers) or len(theirs.everyone) >= len(ours.everyone):
+        is_stray = len(others) < len(answers) and len(theirs.everyone) < len(ours.everyone)
+        if not is_stray or succeeds(theirs.cluster_id, ours.cluster_id):
             raise ConfigError(
                 f"this server stops, because its directory belongs to {_describe(ours)}, but "
                 f"`join` leads to {_describe(theirs)} at {format_address(address)}. To join that "

@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from contextlib import asynccontextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
+from decimal import Decimal
+from enum import Enum
 from functools import wraps
 from itertools import count
 from threading import Event, Thread
@@ -20,6 +22,7 @@ from quorum import Replicated, command
 from quorum.batteries import Table
 from quorum.machine.session_requests import command_request, open_request
 from quorum.objects import listeners
+from quorum.objects.as_json import select
 from quorum.objects.listeners import Listener
 from quorum.objects.replicated_object import INLINE_VALUES_MAX, with_sessions
 from quorum.objects.topics import EVERYTHING, noting_reads
@@ -437,3 +440,49 @@ async def test_tables_gain_a_field_and_an_index_in_a_rollout_under_writes(autoju
         await until(lambda: all(server.statistics().compared >= index for server in servers))
         assert not any(server.statistics().last_difference for server in servers)
         nursery.cancel_scope.cancel()
+
+
+@frozen
+class Tagged:
+    value: Any
+
+
+@pytest.mark.parametrize("has_index", [False, True])
+def test_distinct_does_not_depend_on_when_its_index_was_built(has_index):
+    """Otherwise a command that stores the result would make the replicas differ."""
+    table = Table({1: Tagged(Decimal("9.9")), 2: Tagged(Decimal("9.90"))})
+    if has_index:
+        table.distinct("value")
+    table.pop(1)
+    assert ["9.90"] == [*map(str, table.distinct("value"))]
+
+
+class Status(Enum):
+    OPEN = 1
+    PAID = 2
+
+
+@pytest.mark.parametrize("values", [[Status.OPEN, Status.PAID], [("a", None), ("a", "b")]])
+def test_distinct_sorts_enums_and_optional_parts(values):
+    """Python's `sorted` refuses both."""
+    assert values == Table(dict(enumerate(map(Tagged, reversed(values))))).distinct("value")
+
+
+def test_a_table_is_shown_like_a_dict():
+    """This is `quorum show SERVERS orders.3.customer`."""
+    assert "eva" == select(Shop(Table({3: Order("eva")})), "orders.3.customer")
+
+
+def test_a_dict_does_not_become_a_table_by_its_annotation():
+    """The error points to a migration."""
+
+    @define
+    class Former:
+        orders: dict[int, Order] = field(factory=dict)
+
+        @command
+        def clear(self) -> None:
+            self.orders.clear()
+
+    with pytest.raises(quorum.MachineTooOld, match=r"`orders` .* add a field with the new type"):
+        Replicated(Shop()).restore(Replicated(Former({0: Order("eva")})).snapshot())

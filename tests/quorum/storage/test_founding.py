@@ -1,10 +1,15 @@
 """A cluster is founded on purpose, and a server never serves another one than its `join`."""
 
+from unittest.mock import Mock
+
 import pytest
 
 import quorum
 from quorum.batteries import Counter
 from quorum.cli.app import main
+from quorum.core.extensions.lineage import recovered_id
+from quorum.remote import joining
+from quorum.remote.core.connection import Greeting
 from quorum.storage.founding import INIT_FILE
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.replica.test_join import site  # noqa: F401 - a fixture
@@ -119,3 +124,12 @@ async def test_a_client_is_not_ready_while_its_own_server_is_not(site, monkeypat
         await site.stop("n3")
         await client.do(Counter.add, 1)
         assert not await client.is_ready()
+
+
+def test_an_old_disk_stops_if_one_seed_has_the_restored_cluster():
+    """That cluster is still the smaller one, and another old server answers too."""
+    old = quorum.Members(voters=("a", "b", "c"), cluster_id="5d41402abc4b2a76")
+    restored = quorum.Members(voters=("c",), cluster_id=recovered_id(old.cluster_id, 1 << 50))
+    answers = {("b", 1): Mock(Greeting, members=old), ("c", 1): Mock(Greeting, members=restored)}
+    with pytest.raises(quorum.ConfigError, match=restored.cluster_id):
+        joining._compare(old, dict(answers))

@@ -135,7 +135,8 @@ class Rollout(Cluster[Any]):
     async def choose_a_state(self) -> None:
         """Do what `quorum accept` does, which the leader must have asked for."""
         (leader,) = (server for server in self.servers.values() if server.is_leader)
-        assert "state_lost" in leader._loop.core._state.warned, self.problems()
+        state = leader._loop.core._state
+        assert "state_lost" in state.warned or state.comparison.is_tied, self.problems()
         assert self.problems().keys() == self.servers.keys(), self.problems()
         names = sorted(name for name, why in self.problems().items() if "quorum accept" in why)
         self.servers[self.random.choice(names)]._loop.inbox.put(StateAccepted())
