@@ -15,7 +15,7 @@ from quorum.machine.sessions import Sessions
 from quorum.net.tcp import TcpLinks
 from quorum.objects.active_schema import ActiveSchema
 from quorum.objects.replicated_object import Replicated
-from tests.sabotage.rows import Row, Verdict, broken
+from tests.sabotage.rows import Named, Row, Verdict, broken
 from tests.simulation.api.run import SCENARIOS, run
 
 RUNS_MAX = 200
@@ -108,7 +108,12 @@ def api_bootstrap_without_a_search(patch):
     patch.setattr(TcpLinks, "find_cluster", sabotaged)
 
 
-@broken(Procedure("replace_disks", "Progress", skipped=85))
+@broken(
+    Named(
+        "tests/quorum/trio/test_replaced_servers.py::"
+        "test_a_new_disk_is_ready_only_when_another_server_may_stop"
+    )
+)
 def api_ready_before_its_vote_counts(patch):
     """A server with a new disk is ready as soon as it has the state."""
     patch.setattr(readiness, "vote_counts", lambda _state: True)

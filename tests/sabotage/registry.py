@@ -87,7 +87,7 @@ def session_expires_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(sessions_table, "GRACE_FACTOR", 0.5)
 
 
-@broken(RegistryRuns("TTL", first=9))
+@broken(RegistryRuns("TTL", first=12))
 def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
     """A server answers a renewal, and goes on counting from when the session began."""
     patch.setattr(LeaseClock, "renew", lambda *_, **__: True)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.platform.__main__ import main
 from tests.simulation.platform.run import run
-from tests.simulation.platform.steps import STARTS, STEPS
+from tests.simulation.platform.steps import STARTS, STEPS, upgrade
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(3, marks=pytest.mark.long)])
@@ -22,7 +22,9 @@ def test_a_few_seeds_break_no_guarantee(seed):
 def test_no_step_breaks_a_guarantee():
     """Each step comes first twice, and each kind of first start occurs."""
     counts: Counter[str] = Counter()
-    for seed in range(2 * len(STEPS)):
+    # Only some upgrades happen to send an order that the former release must refuse.
+    upgrades = [turn * len(STEPS) + STEPS.index(upgrade) for turn in range(2, 5)]
+    for seed in [*range(2 * len(STEPS)), *upgrades]:
         report = run(seed)
         assert report.violation is None, f"seed {seed}: {report.violation}"
         counts += report.counts

@@ -15,6 +15,7 @@ from catalog import Command, Feature, Table
 from catalog.config import SERVERS_MAX
 from catalog.operator import ForceLeave, Health, Peers, Ready, RemovePeer
 from catalog.testing import open_cluster
+from quorum.storage.acceptance import accept
 from quorumkit.addresses import parse_address
 
 DRAWN = count()
@@ -254,16 +255,20 @@ async def test_busy_and_idle_servers_are_healthy(autojump_clock, raft):
 
 
 @pytest.mark.long
-async def test_servers_that_all_differ_take_the_state_of_the_leader(agents, eventually):
-    """No state has a majority. Both followers save their own first."""
+async def test_servers_that_all_differ_take_the_state_that_an_operator_chooses(agents, eventually):
+    """No state has a majority. Each server saves its own first."""
     agents.features = [FEATURE]
     servers = await agents.start_three()
     await servers["s1"].do(Issue())
 
+    async def are_backed_up() -> bool:
+        return 3 == len({path.parent for path in agents.directory.glob("*/raft/before-*.backup")})
+
     async def are_repaired() -> bool:
         found = [one.server.statistics() for one in servers.values()]
-        repaired = [one for one in found if one.last_difference and not one.difference]
-        return len(repaired) == 2 and (await servers["s1"].ask(Health())).healthy
+        repaired = [one.id for one in found if one.last_difference.outvoted and not one.difference]
+        return repaired == ["s1", "s3"] and (await servers["s1"].ask(Health())).healthy
 
+    await eventually(are_backed_up)
+    accept(agents.directory / "s2" / "raft")
     await eventually(are_repaired)
-    assert 2 == len(list(agents.directory.glob("*/raft/before-repair-*.backup")))

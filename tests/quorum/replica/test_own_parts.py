@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from attrs import evolve
 
 import quorum
 from quorum.batteries import Counter
@@ -39,7 +40,8 @@ async def test_a_sole_founder_with_a_new_disk_rejoins(seed, nursery, autojump_cl
     network, random = quorum.MemoryNetwork(), Random(seed)
 
     async def start(name, founders=()):
-        run = partial(run_counter, config=quorum.Config.wan(), random=Random(random.random()))
+        config = evolve(quorum.Config.wan(), campaign_at_start=bool(founders))  # it is the quickest
+        run = partial(run_counter, config=config, random=Random(random.random()))
         return await nursery.start(run, name, only(Link, network.link(name)), founders)
 
     ann, scope = await start("ann", ["ann"])

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from quorum import CorruptJournal, JournalStorage, Members
+from quorum.health import check
 
 
 async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tmp_path):
@@ -72,3 +73,24 @@ async def test_a_new_machine_takes_over_the_name_of_a_lost_one(cluster, autojump
         successor = await cluster.leader()
     assert ((name, "10.0.0.9:8300"),) == successor.statistics().members.addresses
     assert [b"x"] == await cluster.agree()
+
+
+async def test_a_new_disk_is_ready_only_when_another_server_may_stop(cluster, autojump_clock):
+    """It has the state before its vote counts, and a rollout stops the leader at once."""
+    cluster.network.delay = 0.02
+    await cluster.start()
+    leader = await cluster.leader()
+    await leader.propose(b"x")
+    await trio.sleep(3)
+    name = cluster.followers(leader)[0].id
+    await cluster.stop(name)
+    del cluster.storages[name]
+    await cluster.start(name)
+    while not check(now := cluster.servers[name].statistics()).ready:  # noqa: ASYNC110 - as a probe does
+        await trio.sleep(0.001)
+
+    assert (name, now.server_id) in now.members.server_ids
+    assert now.members_index <= now.commit
+    await cluster.stop(leader.id)
+    with trio.fail_after(10):
+        await (await cluster.leader()).propose(b"y")
