@@ -102,7 +102,7 @@ def resolve(app: Sphinx, env: Any, node: nodes.Element, text: nodes.Element) -> 
     home = node["reftarget"]
     if short == home and short[:1].isupper():  # a class, from the package of the present module
         home = node.get("py:module") or ""
-    for package in ("quorum", "rumor", "catalog"):
+    for package in ("quorum", "rumor", "catalog", "catalog_balancer"):
         place = documented.get(f"{package}.{short}")
         if place is not None and package in home:
             page = app.builder.get_relative_uri(node["refdoc"], place.docname)

@@ -15,6 +15,7 @@ from sphinx.util.nodes import make_refnode
 
 NAME = re.compile(r"(?:await |async with |@)?([A-Za-z][\w.]*)(?:\(.*\)|\[.*\])?")
 PACKAGES = {
+    r"apps/balancer/docs/.*": "catalog_balancer",
     r"docs/registries/gossip": "rumor",
     r"docs/(registries/.*|tutorials/(your-own-)?registry|reference/registries)": "catalog",
     r"docs/(index|(raft|tutorials|explanations)/.*|reference/(servers|state-machines))": "quorum",
@@ -24,12 +25,14 @@ MAIN_CLASSES = {
     "quorum": ("quorum.Replica", "quorum.Client", "quorum.Server"),
     "rumor": ("rumor.Agent",),
     "catalog": ("catalog.Registry", "catalog.Catalog"),
+    "catalog_balancer": ("catalog_balancer.Balancer",),
 }
 """The pages name the methods of these classes without the class, as in `do`."""
 AMBIGUOUS = {
     "quorum": {"check", "Counter"},
     "rumor": set(),
     "catalog": {"members", "leader", "session"},
+    "catalog_balancer": set(),
 }
 """These words also name arguments, fields or an example's class, so a link would often be wrong."""
 

@@ -23,8 +23,8 @@ import httpx
 from benchmarks.registry.balancer_simulation import SCENARIOS, simulate
 from benchmarks.show import finish, parser_for
 from catalog import AgentConfig, Service, blocking
-from catalog.balancer import BalancerConfig, Balancers
-from catalog.balancer.httpx import AsyncTransport, Transport
+from catalog_balancer import BalancerConfig, Balancers
+from catalog_balancer.httpx import AsyncTransport, Transport
 
 DELAYS = (0.1, 0.01, 0.01, 0.01, 0.01)
 CALLERS = (1, 8)

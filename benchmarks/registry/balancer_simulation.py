@@ -19,8 +19,8 @@ from typing import Final, Literal, TypeAlias
 
 from attrs import Factory, define, frozen
 
-from catalog.balancer import BalancerConfig, Endpoint, Failure, Pool
-from catalog.balancer.pool import Attempt
+from catalog_balancer import BalancerConfig, Endpoint, Failure, Pool
+from catalog_balancer.pool import Attempt
 
 INSTANCES: Final = 5
 CONSUMERS: Final = 4

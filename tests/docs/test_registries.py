@@ -1,4 +1,4 @@
-"""The programs of your-own-registry.md and calling.md run as they are written."""
+"""The programs of your-own-registry.md run as they are written."""
 
 import os
 import re
@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from catalog import AgentConfig, blocking
+from catalog import blocking
 from catalog.cluster.operator import Health
 from quorum.bench.cluster import free_ports
-from tests.catalog.balancer.conftest import wait_until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGE = (DOCS / "tutorials" / "your-own-registry.md").read_text()
@@ -20,9 +19,6 @@ PAGE = (DOCS / "tutorials" / "your-own-registry.md").read_text()
 
 def blocks(page, kind):
     return dict(re.findall(rf"<!-- {kind}: (\S+) -->\n```\w+\n(.*?)```", page, re.DOTALL))
-
-
-CALLING = blocks((DOCS / "registries" / "calling.md").read_text(), "example")
 
 
 @pytest.fixture(autouse=True)
@@ -74,25 +70,20 @@ def test_three_servers_form_a_cluster():
 
 
 @pytest.mark.long
-def test_the_new_release_has_its_command_and_its_rows_feed_a_balancer():
+def test_the_new_release_has_its_command():
     """A server that is alone raises the version at once."""
-    program = f"""
+    program = """
 import catalog.blocking
 from backends import *
-from catalog.balancer import BalancerConfig
 from release2 import PROXY, RemoveSite
-{CALLING["follow"]}
 with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PROXY) as node:
     node.do(Add(Backend("a", "shop", "10.0.1.1", 8000)))
-    servers = "127.0.0.1:1," + node.address
-    with Balancers(servers, follow=follow, config=BalancerConfig(wait=60)) as balancers:
-        with balancers["shop"].pick() as instance:
-            print(instance.address)
+    print(len(node.read(Backends("shop"))))
     node.do(RemoveSite("shop"))
     print(node.read(Backends("shop")))
 """
 
-    assert "10.0.1.1:8000\n()\n" == run("-c", program)
+    assert "1\n()\n" == run("-c", program)
 
 
 @pytest.mark.long
@@ -134,24 +125,3 @@ asyncio.run(main())
 """
 
     assert "True\n" == run("-c", program)
-
-
-@pytest.mark.long
-def test_a_consumer_calls_a_provider():
-    """Both find their agent in the environment.
-
-    The consumer never closes its `Balancers`, and still exits without a warning.
-    """
-    (port,) = free_ports(1)
-    Path("web.py").write_text(CALLING["provider"].replace("8000", str(port)))
-    with (
-        blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent,
-        running("-m", "uvicorn", "web:app", f"--port={port}", CATALOG_AGENT=agent.address),
-    ):
-        wait_until(lambda: agent.lookup("web").instances)
-
-        printed = run(
-            "-c", CALLING["consumer"], stderr=subprocess.STDOUT, CATALOG_AGENT=agent.address
-        )
-
-    assert "hello\n" == printed

@@ -19,9 +19,8 @@ pytestmark = pytest.mark.long
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 
-@pytest.mark.parametrize("path", sorted(EXAMPLES.glob("*.py")), ids=lambda path: path.name)
-def test_an_example_prints_what_it_promises(path):
-    """It also exits by itself, with warnings treated as errors."""
+def check_example(path):
+    """Run an example, and compare what it prints with its docstring."""
     text = ast.get_docstring(ast.parse(path.read_text())) or ""
     _, marker, promised = text.partition("\nPrints:\n")
     line = [sys.executable, "-W", "error", str(path)]
@@ -33,3 +32,9 @@ def test_an_example_prints_what_it_promises(path):
         assert done.returncode == 0, done.stderr
         assert marker
         assert done.stdout.strip() == textwrap.dedent(promised).strip()
+
+
+@pytest.mark.parametrize("path", sorted(EXAMPLES.glob("*.py")), ids=lambda path: path.name)
+def test_an_example_prints_what_it_promises(path):
+    """It also exits by itself, with warnings treated as errors."""
+    check_example(path)

@@ -1,4 +1,4 @@
-"""Short lives, and the parts that judge them. That of SQLite is in `apps/sqlite/tests`."""
+"""Short lives, and the parts that judge them. Those of SQLite and the registry are in `apps/`."""
 
 from __future__ import annotations
 
@@ -23,13 +23,6 @@ needs_linux = pytest.mark.skipif(
 def test_a_class_heals(tmp_path):
     """The leader's machine is lost with its workers, and is replaced at a new address."""
     Life("class", ["found", "replace_machine", "kill_worker"]).live(tmp_path)
-
-
-@pytest.mark.long
-@needs_linux
-def test_a_registry_heals(tmp_path):
-    """Its workers stay up through a restore."""
-    Life("registry", ["found", "restore"]).live(tmp_path)
 
 
 def test_a_random_life_takes_each_step_before_it_repeats_one():

@@ -38,13 +38,12 @@ def field_names(call, source):
     return set(re.findall(r'"(\w+)":', before.rpartition("fields = {")[2]))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
-def test_every_event_is_documented_with_its_fields(package):
-    """The table lists exactly the fields that the logging calls pass."""
+def logged_events(folder):
+    """Return the names of the fields of each event that a package logs."""
+    package = folder.name
     first_of_several = {"quorum": "founded", "rumor": "joined"}.get(package)
     logged = {}
-    for path in sorted((ROOT / "src" / package).rglob("*.py")):
+    for path in sorted(folder.rglob("*.py")):
         source = path.read_text()
         said = re.search(r"\blog(ger)?\.(debug|info|warning|error|exception)\(", source)
         assert said is None, f"{path}: use `log_event`"
@@ -53,14 +52,24 @@ def test_every_event_is_documented_with_its_fields(package):
                 event = node.args[2 if package == "rumor" else 1]  # rumor passes its logger
                 name = event.value if isinstance(event, ast.Constant) else first_of_several
                 logged[name] = field_names(node, source)
-    rows = re.findall(rf"^\| `{package}` \| (.*?) \| (.*?) \|", TEXT, re.MULTILINE)
-    documented = {
+    return logged
+
+
+def documented_events(page, package):
+    """Return the same from the rows of a page that name this logger."""
+    rows = re.findall(rf"^\| `{package}` \| (.*?) \| (.*?) \|", page, re.MULTILINE)
+    return {
         event: set(re.findall(r"`(\w+)`", fields))
         for events, fields in rows
         for event in re.findall(r"`(\w+)`", events)[:1]
     }
 
-    assert logged == documented
+
+@pytest.mark.long
+@pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
+def test_every_event_is_documented_with_its_fields(package):
+    """The table lists exactly the fields that the logging calls pass."""
+    assert logged_events(ROOT / "src" / package) == documented_events(TEXT, package)
 
 
 @pytest.mark.long

@@ -243,15 +243,16 @@ def test_public_names_are_those_in_all():
 def test_the_library_with_its_tests_and_examples_needs_no_application():
     """`python -m tests.systems.versions --wheel` runs them with the library alone."""
     application = re.compile(
-        r"\b(catalog_agent|quorum_(patroni|sqlite)|apps\.(agent|patroni|sqlite))\b"
+        r"\b(catalog_(agent|balancer)|quorum_(patroni|sqlite)|apps\.(agent|balancer|patroni|sqlite))\b"
     )
     paths = [path for top in ("src", "tests", "examples") for path in ROOT.glob(f"{top}/**/*.py")]
     found = {name_of(path) for path in paths if application.search(path.read_text("utf-8"))}
 
     assert {
-        "tests/systems/portable.py",
+        "tests/systems/portable.py",  # it is for whole programs
+        "tests/life/kinds/registry.py",  # only the balancer's tests run it
         "tests/project/test_tidy.py",
-    } == found  # the first is for whole programs
+    } == found
     assert not application.search((ROOT / "docs" / "reference" / "api.md").read_text())
 
 

@@ -121,16 +121,10 @@ def test_a_fork_inherits_no_held_lock():
     subprocess.run([sys.executable, "-c", HELD_LOCKS], check=True, timeout=120)
 
 
-@pytest.mark.parametrize(
-    "code",
-    [
-        "from quorum.blocking import connect; connect('127.0.0.1:1').open()",
-        "from catalog.balancer.connection import Background; Background('balancers', None)",
-    ],
-)
-def test_under_mod_wsgi_the_error_names_the_setting(code):
+def test_under_mod_wsgi_the_error_names_the_setting():
     """By default it replaces `signal.signal` with a function that does nothing."""
     host = "import signal, sys; sys.modules['mod_wsgi'] = sys; signal.signal = lambda *_: None\n"
+    code = "from quorum.blocking import connect; connect('127.0.0.1:1').open()"
     line = [sys.executable, "-c", host + code]
     done = subprocess.run(line, capture_output=True, text=True, check=False, timeout=120)
     assert "WSGIRestrictSignal Off" in done.stderr

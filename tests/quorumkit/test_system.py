@@ -21,7 +21,6 @@ import pytest
 import catalog
 import quorum
 import rumor
-from catalog.balancer import Balancers
 from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking
 from quorum.batteries import Counter
 from quorum.objects import cattrs_types
@@ -224,8 +223,6 @@ def test_with_green_threads_the_error_names_them_and_the_way_out(monkeypatch, mo
         blocking.open_replica("a", Counter(), storage=storage, links=links),
     ):
         pass
-    with pytest.raises(RuntimeError, match=words), Balancers() as balancers:
-        balancers["web"]
     with pytest.raises(RuntimeError, match=words):
         simulate(Counter, workload=lambda client: client.replica.do(Counter.add, 1))
 

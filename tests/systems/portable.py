@@ -123,7 +123,7 @@ def addresses(count):
     return [f"127.0.0.1:{port}" for port in free_ports(count)]
 
 
-@pytest.mark.parametrize("package", ["quorumkit", "quorum", "rumor", "catalog"])
+@pytest.mark.parametrize("package", ["quorumkit", "quorum", "rumor", "catalog", "catalog_balancer"])
 def test_all_modules_import(package):
     """The only excuse is a missing package that one adapter is for."""
     for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):

@@ -29,7 +29,7 @@ PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 RESOLUTIONS: Final = {"newest": "highest", "lowest": "lowest-direct"}
 NOT_FREE_THREADED: Final = ("grpcio", "psycopg2-binary", "pysqlite3-binary")
 """These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
-APPLICATIONS: Final = ("apps/agent", "apps/patroni", "apps/sqlite")
+APPLICATIONS: Final = ("apps/agent", "apps/balancer", "apps/patroni", "apps/sqlite")
 LIBRARY_TESTS: Final = ("tests", "--ignore=tests/project/test_benchmarks.py")
 """The arguments of pytest for all that needs no application. Some benchmarks run the agent."""
 QUICK: Final = (
@@ -42,7 +42,7 @@ QUICK: Final = (
     "apps/patroni/tests/test_patroni.py",
     "tests/rumor/test_keyring.py",
     "tests/rumor/wire/test_codec.py",
-    "tests/catalog/balancer/test_adapters.py",
+    "apps/balancer/tests/test_adapters.py",
     "apps/agent/tests/cli/test_arguments.py",
     "apps/agent/tests/cli/test_keys.py",
     "apps/agent/tests/cli/test_setup.py",
@@ -102,21 +102,22 @@ def lock() -> int:
         "--group", "test", "--group", "lint", "--group", "docs",
         "--no-annotate", "--no-emit-index-url",
         "--custom-compile-command", "python -m tests.systems.versions --lock",
-        "--no-emit-package", "quorumkit", "--output-file", "tests/requirements.txt",
+        "--no-emit-package", "quorumkit", "--no-emit-package", "quorumkit-balancer",
+        "--output-file", "tests/requirements.txt",
         "pyproject.toml", *(f"{one}/pyproject.toml" for one in APPLICATIONS), "-",
     ]  # fmt: skip
-    library = b"--editable ."  # the applications need it, and must get it from here
-    return subprocess.run(command, cwd=ROOT, input=library, check=False).returncode
+    ours = b"--editable .\n--editable apps/balancer"  # the applications must get these from here
+    return subprocess.run(command, cwd=ROOT, input=ours, check=False).returncode
 
 
 def run_tests(python: str, versions: str, tests: list[str]) -> str:
     """Run the tests in a fresh environment. `lowest` means the lowest release that has a wheel."""
     applications: tuple[str, ...] = APPLICATIONS
     if python.endswith("t"):  # RE2, which the agent needs, has no wheels for it
-        applications = ("apps/patroni", "apps/sqlite")
+        applications = ("apps/balancer", "apps/patroni", "apps/sqlite")
         tests = [one for one in tests if not one.startswith("apps/agent")]
         if not any(Path(ROOT, one.partition("::")[0]).exists() for one in tests if one):
-            tests += [*LIBRARY_TESTS, "apps/patroni/tests", "apps/sqlite/tests"]
+            tests += [*LIBRARY_TESTS, *(f"{one}/tests" for one in applications)]
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, excluded = Path(directory, "bin", "python"), Path(directory, "excluded.txt")
         excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))

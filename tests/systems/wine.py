@@ -70,7 +70,7 @@ def install(home: Path) -> None:
         sys.executable, "-m", "uv", "pip", "install", "--quiet", "--target", packages,
         "--python-platform", "windows", "--python-version", PYTHON, "--link-mode", "copy",
         "--constraints", "tests/requirements.txt", "--editable", ".",
-        "--editable", "apps/agent", *PACKAGES,
+        "--editable", "apps/agent", "--editable", "apps/balancer", *PACKAGES,
     )  # fmt: skip
     sockets = packages / "trio" / "_core" / "_io_windows.py"
     sockets.write_text(sockets.read_text().replace(TRIO_QUESTION, TRIO_REPLACEMENT))

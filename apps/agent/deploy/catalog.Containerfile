@@ -5,8 +5,9 @@
 FROM docker.io/library/python:3.13-slim AS build
 COPY pyproject.toml README.md LICENSE /build/
 COPY src /build/src
+COPY apps/balancer /build/apps/balancer
 COPY apps/agent /build/apps/agent
-RUN python -m venv /opt/catalog && /opt/catalog/bin/pip install --no-cache-dir /build /build/apps/agent
+RUN python -m venv /opt/catalog && /opt/catalog/bin/pip install --no-cache-dir /build /build/apps/balancer /build/apps/agent
 
 FROM docker.io/library/python:3.13-slim
 COPY --from=build /opt/catalog /opt/catalog

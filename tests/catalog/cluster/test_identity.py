@@ -15,7 +15,6 @@ import catalog
 import rumor
 from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Unavailable
-from catalog.balancer.connection import AgentAccess
 from catalog.cluster.requests import Info
 from catalog.cluster.sockets import open_network
 from catalog.config.autopilot import AutopilotConfig
@@ -84,29 +83,6 @@ async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, mo
             return bool(client.identity.id)
 
         await eventually(has_learned)
-
-
-@pytest.mark.long
-async def test_the_next_client_of_a_balancer_keeps_a_cluster_that_was_learned_late(agents, nursery):
-    """The first client connects before there is one, and ends with an error."""
-    first = await agents.start("s1", server=True, bootstrap_expect=2)
-    send, reports = trio.open_memory_channel[str](inf)
-
-    async def work(client):
-        assert "s1" in agents.scopes, "the client has reached the other cluster"
-        second = await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
-        await second.wait_leader()
-        await client.put("owner", b"ours")
-        await agents.crash("s2")
-        await agents.crash("s1")
-        await (await agents.start("other", bind=first.address, **SOLE)).put("owner", b"other")
-        raise Unavailable("the work ends")
-
-    nursery.start_soon(AgentAccess(first.address, None, "").keep_connected, work, send.send_nowait)
-    with trio.fail_after(60):
-        async for report in reports:
-            if "belongs to the cluster with ID" in report:
-                break
 
 
 async def test_a_founder_takes_no_log_of_a_cluster_that_it_has_not_heard_of():

@@ -6,8 +6,7 @@ from pathlib import Path
 
 from catalog import CatalogError, Consistency
 from catalog.blocking import connect_node
-from examples import warehouse
-from tests.life.kinds.kind import Kind, Run, replace_once, uvicorn_command
+from tests.life.kinds.kind import ROOT, Kind, Run, replace_once, uvicorn_command
 from tests.life.load import Batch, Orders
 from tests.life.machines import SECRET, WORKERS, Machine
 from tests.life.waiting import NotYet
@@ -32,8 +31,9 @@ with connect_node(os.environ["CATALOG_AGENT"]) as registry:
 
 
 class Registry(Kind):
-    """Operates `examples/warehouse.py`."""
+    """Operates `apps/balancer/examples/warehouse.py`."""
 
+    examples = ROOT / "apps" / "balancer" / "examples"
     cluster = "default"
     first_batches = (Batch(orders=500, note_bytes=100),) * 10
 
@@ -53,6 +53,9 @@ class Registry(Kind):
         return {"CATALOG_AGENT": machine.address}
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
+        # The other kinds must run without the balancer, which this program imports.
+        from apps.balancer.examples import warehouse  # noqa: PLC0415
+
         try:
             with connect_node(machine.address, secret=SECRET) as registry:
                 orders = registry.read(warehouse.Orders(), consistency=Consistency.STALE)

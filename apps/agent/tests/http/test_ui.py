@@ -8,6 +8,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
+from apps.balancer.tests.conftest import wait_until
 from benchmarks.agent.browser import (
     CHROMIUM,
     NO_CHROMIUM,
@@ -18,7 +19,6 @@ from benchmarks.agent.browser import (
 )
 from catalog import AgentConfig, Service, TtlCheck, blocking
 from examples.gpus import GPUS, WORKERS, Claim, Worker
-from tests.catalog.balancer.conftest import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)]
 expect.set_options(timeout=PATIENCE_SECONDS * 1000)

@@ -19,9 +19,9 @@ import httpx
 import trio
 from attrs import asdict, define
 
-from catalog.balancer import Balancer, BalancerConfig, Balancers
-from catalog.balancer.httpx import AsyncTransport
 from catalog_agent.demo.provider import BODY_BYTES_MAX, count_words
+from catalog_balancer import Balancer, BalancerConfig, Balancers
+from catalog_balancer.httpx import AsyncTransport
 
 TEXTS_MAX = 100
 CALL_TIMEOUT_SECONDS = 10.0

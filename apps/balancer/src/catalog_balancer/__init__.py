@@ -1,0 +1,33 @@
+"""Calling services: a client-side load balancer, and the registration of web applications.
+
+    http = httpx.Client(transport=catalog_balancer.httpx.Transport(Balancers()))
+    http.get("http://web/")
+
+    pool        the rules: choice and retries; sans-IO
+    outliers    the rules of ejection; sans-IO
+    balancer    one service's pool for threads, trio and asyncio
+    discovery   keeps the balancers up to date from the registry
+    httpx, httpx2, requests, aiohttp    adapters; each imports its library
+    asgi        registers an ASGI application while it runs
+
+See apps/balancer/docs/calling.md.
+"""
+
+from catalog_balancer.asgi import Registered
+from catalog_balancer.balancer import Balancer, Pick
+from catalog_balancer.discovery import Balancers
+from catalog_balancer.outliers import Failure
+from catalog_balancer.pool import BalancerConfig, Endpoint, EndpointStatistics, NoInstance, Pool
+
+__all__ = [
+    "Balancer",
+    "BalancerConfig",
+    "Balancers",
+    "Endpoint",
+    "EndpointStatistics",
+    "Failure",
+    "NoInstance",
+    "Pick",
+    "Pool",
+    "Registered",
+]

@@ -1,0 +1,436 @@
+"""Keeps load balancers up to date from the registry."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from math import isfinite
+from typing import Any, Final, Self, TypeAlias
+from weakref import WeakValueDictionary
+
+import trio
+from attrs import define, evolve, field, frozen
+
+import catalog
+from catalog.features.coordinates import Coordinates
+from catalog.features.local import LocalChecks, LocalServices
+from catalog.features.services import CheckState
+from catalog.operator import Datacenters, Info
+from catalog_balancer.balancer import DRAINING, Balancer
+from catalog_balancer.connection import AgentAccess, Background, keep_trying
+from catalog_balancer.pool import BalancerConfig, Endpoint
+from catalog_balancer.user_follow import UserFollow
+from quorumkit.addresses import parse_address
+from quorumkit.nursery import background_tasks
+from quorumkit.wakeup import Wakeup
+
+SERVICES_MAX: Final = 1024
+"""The services that one `Balancers` follows. A further one replaces the least recently used."""
+IDLE_SECONDS: Final = 600.0
+"""A service without instances is not followed any more if it was not used for this time."""
+MAP_SECONDS: Final = 30.0
+"""The time between two reads of the data centres, and of the distances to other nodes."""
+OUTAGE_SECONDS: Final = 15.0
+"""Instances that were last known to be current longer ago than this count as out of date."""
+OUTAGE_POLL_SECONDS: Final = 2.0
+"""The time between two looks at the age of the instances."""
+CACHE_AFTER_SECONDS: Final = 0.5
+"""The time for which a new subscription waits for the servers before it takes the agent's copy."""
+CACHE_SECONDS: Final = 60.0
+"""The time between two lookups that make the agent keep a copy of the service."""
+DNS_NAME: Final = re.compile(
+    r"(?:_(?P<srv_name>[^.]+)\._(?:tcp|udp|(?P<srv_tag>[^.]+))|(?:(?P<tag>.+)\.)?(?P<name>[^.]+))"
+    r"\.service(?:\.default\.(?:ns|ap))*"
+    r"(?:\.(?!(?:node|query|addr)\.)(?P<datacenter>[^.]+)(?:\.dc)?)?\.consul\.?"
+)
+"""The names under which the agent's DNS server finds services, in lower case."""
+
+Follow: TypeAlias = Callable[[catalog.Catalog, Balancer], Awaitable[None]]
+"""Calls `update` of a balancer whenever its instances change, until it is cancelled."""
+
+
+@frozen
+class _Target:
+    """The meaning of a name; empty texts mean any tag, and the nearest data centre."""
+
+    service: str
+    tag: str = ""
+    datacenter: str = ""
+
+
+class Balancers:
+    """The load balancers of all services that a program calls: `balancers["web"]`.
+
+    The first use of a service subscribes to it. A daemon thread receives the changes, so requests
+    never wait for the registry, and continue with the last known instances while it is down. The
+    thread starts at the first use, and again in the child of a `fork`.
+
+    Args:
+        agent: `host:port` of an agent; by default `$CATALOG_AGENT`, else `127.0.0.1:8300`.
+        secret: the cluster's secret; by default `$QUORUM_SECRET`, or that in `$QUORUM_SECRET_FILE`.
+        trust: the certificates for TLS to the agent; by default the files in `$CATALOG_TLS_CA`,
+            `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
+        token: an access token; by default that in `$CATALOG_TOKEN_FILE`, else `$CATALOG_TOKEN`.
+        config: the settings of all balancers.
+        services: other settings for single services, by name in any case.
+        follow: for a custom registry, a function `(client, balancer)` that calls `balancer.update`
+            with each new list. It is started again after errors. It runs in the asyncio loop that
+            uses the balancers, or else under trio; an ordinary function gets a thread.
+
+    Raises:
+        ConfigError: `agent` is not `host:port`, or one of those variables is wrong.
+
+    """
+
+    def __init__(
+        self,
+        agent: str | None = None,
+        *,
+        secret: str | None = None,
+        trust: catalog.Trust | None = None,
+        token: str | None = None,
+        config: BalancerConfig | None = None,
+        services: Mapping[str, BalancerConfig] | None = None,
+        follow: Callable[[Any, Balancer], object] | None = None,
+    ) -> None:
+        self._access = AgentAccess(agent, trust, token, secret)
+        self._config = config or BalancerConfig()
+        self._configs = {name.lower(): one for name, one in (services or {}).items()}
+        self._user_follow = None if follow is None else UserFollow(follow)
+        self._follow: Follow = self._user_follow or follow_service
+        self._by_process: dict[int, _Following] = {}
+        """After a `fork` the thread is gone, and it may have held any lock."""
+
+    def __getitem__(self, service: str) -> Balancer:
+        """Return the balancer of a service. Look it up again after a `fork`."""
+        # The standard registry ignores the case of names; a custom one may not.
+        return self._balancer(
+            _Target(service.lower() if self._follow is follow_service else service)
+        )
+
+    def for_host(self, host: str) -> Balancer | None:
+        """Return the balancer for the host of a URL, or `None` if that is not a service.
+
+        Services are the names without a dot, except `localhost`, and the names that the agent's DNS
+        server has for them: `[TAG.]NAME.service[.DATACENTER].consul`.
+        """
+        host = host.lower()
+        if "." not in host:
+            return None if ":" in host or host in ("", "localhost") else self[host]
+        if not host.endswith((".consul", ".consul.")) or not (found := DNS_NAME.fullmatch(host)):
+            return None
+        name, tag = found["name"] or found["srv_name"], found["tag"] or found["srv_tag"]
+        return self._balancer(_Target(name, tag or "", found["datacenter"] or ""))
+
+    def _balancer(self, target: _Target) -> Balancer:
+        process = os.getpid()
+        following = self._by_process.get(process) or self._by_process.setdefault(
+            process, _Following(self._access, self._follow)
+        )
+        if self._user_follow is not None:
+            self._user_follow.note_loop()
+        balancer = following.balancers.get(target) or following.add(target, self._make(target))
+        balancer.note_use()
+        return balancer
+
+    def _make(self, target: _Target) -> Balancer:
+        config = self._configs.get(target.service.lower(), self._config)
+        if target.tag:
+            config = evolve(config, tags=(*config.tags, target.tag))
+        balancer = Balancer(target.service, config, datacenter=target.datacenter)
+        for ancestor in list(self._by_process.values()):  # a child begins with its parent's list
+            if (known := ancestor.balancers.get(target)) is not None and known.endpoints:
+                balancer.update(known.endpoints)
+                balancer.outage = "the registry has not answered since the fork"
+        return balancer
+
+    def close(self) -> None:
+        """End the subscriptions and the thread. A later use starts them again."""
+        if (following := self._by_process.pop(os.getpid(), None)) is not None:
+            following.stop()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+
+class _Following:
+    """The balancers of one process, and the thread that updates them."""
+
+    def __init__(self, access: AgentAccess, follow: Follow) -> None:
+        self.balancers: Mapping[_Target, Balancer] = {}
+        """It is replaced and never changed, so readers need no lock."""
+        self._released: WeakValueDictionary[_Target, Balancer] = WeakValueDictionary()
+        """Those that are not followed any more, for as long as the program refers to them."""
+        self._access, self._follow = access, follow
+        self._lock = threading.Lock()
+        self._added = Wakeup()
+        self._tasks: dict[_Target, trio.CancelScope] = {}
+        """Cancels the task of each service; only the background thread uses this."""
+        self._background: Background | None = None
+
+    def add(self, target: _Target, balancer: Balancer) -> Balancer:
+        """Follow the service of a balancer, unless another thread has added one; return that."""
+        with self._lock:
+            if target not in self.balancers:
+                if len(self.balancers) >= SERVICES_MAX:
+                    self._release(min(self.balancers, key=lambda one: self.balancers[one].used_at))
+                balancer = self._released.pop(target, balancer)
+                balancer.on_use = None
+                self.balancers = {**self.balancers, target: balancer}
+                if self._background is None:
+                    connected = partial(self._access.keep_connected, self._run, self._report)
+                    self._background = Background("catalog balancers", connected)
+                self._background.call_soon(self._added.wake)
+            return self.balancers[target]
+
+    def stop(self) -> None:
+        """End the thread."""
+        with self._lock:
+            background = self._background
+        if background is not None:
+            background.stop()
+
+    def _release(self, target: _Target) -> None:
+        """Stop following a service until its balancer is used again; the caller has the lock."""
+        balancer = self._released[target] = self.balancers[target]
+        self.balancers = {key: one for key, one in self.balancers.items() if key != target}
+        balancer.update(())  # this closes its connections
+        balancer.on_use = partial(self.add, target, balancer)
+        if self._background is not None:
+            self._background.call_soon(partial(self._end_task, target))
+
+    def _end_task(self, target: _Target) -> None:
+        if (scope := self._tasks.pop(target, None)) is not None:
+            scope.cancel()
+        self._added.wake()  # it may have been added again meanwhile
+
+    def _release_idle(self) -> None:
+        """Release unused names without instances. Other lists are kept for an outage."""
+        with self._lock:
+            for target, balancer in self.balancers.items():
+                if not balancer.endpoints and time.monotonic() > balancer.used_at + IDLE_SECONDS:
+                    self._release(target)
+
+    async def _run(self, client: catalog.Catalog) -> None:
+        async def follow(balancer: Balancer, scope: trio.CancelScope) -> None:
+            with scope:
+                work = partial(self._follow, client, balancer)
+                await keep_trying(work, partial(_report, balancer))
+
+        tasks = self._tasks = {}
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._release_idle()
+                for target, balancer in self.balancers.items():
+                    if target not in tasks:
+                        tasks[target] = trio.CancelScope()
+                        nursery.start_soon(follow, balancer, tasks[target])
+                with trio.move_on_after(IDLE_SECONDS):
+                    await self._added.wait()
+
+    def _report(self, error: str) -> None:
+        for balancer in self.balancers.values():
+            _report(balancer, error)
+
+
+def _report(balancer: Balancer, error: str) -> None:
+    balancer.outage = f"the registry cannot be read: {error}"
+
+
+async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
+    """Follow a service of the standard registry, in all data centres, until cancelled."""
+    follower = _ServiceFollower(await _client_for(client, balancer.datacenter), balancer)
+    follower.is_remote = follower.client is not client
+    follower.inherited = [one.row for one in balancer.endpoints if one.priority and one.row]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(follower.subscribe, "")
+        nursery.start_soon(follower.use_agent_copy)
+        nursery.start_soon(follower.use_own_instances)
+        await follower.answered.wait()  # or a faster, distant data centre would get requests
+        while True:
+            with suppress(catalog.CatalogError):  # the old map is good enough
+                await follower.read_datacenters(nursery)
+            with suppress(catalog.CatalogError):
+                await follower.read_distances()
+            follower.publish()
+            await trio.sleep(MAP_SECONDS)
+
+
+async def _client_for(client: catalog.Catalog, datacenter: str) -> catalog.Catalog:
+    """Return the client for a data centre whose name is in lower case; empty: this one."""
+    if not datacenter or datacenter == (await client.ask(Info())).datacenter.lower():
+        return client
+    for known in await client.ask(Datacenters()):
+        if known.name.lower() == datacenter:
+            return client.at(known.name)
+    raise catalog.Unavailable(f"there is no data centre {datacenter!r}")
+
+
+@define
+class _ServiceFollower:
+    client: catalog.Catalog
+    balancer: Balancer
+    is_remote: bool = False
+    """True if `client` asks another data centre."""
+    answered: trio.Event = field(factory=trio.Event)
+    instances: dict[str, tuple[catalog.Instance, ...]] = field(factory=lambda: {"": ()})
+    """By data centre, the nearest first; the empty name is that of `client`."""
+    distances: dict[str, float] = field(factory=dict)
+    """Seconds by node, in the local data centre."""
+    inherited: Iterable[catalog.Instance] = ()
+    """The instances of other data centres from before a new token or a `fork`."""
+
+    async def subscribe(self, datacenter: str) -> None:
+        client = self.client.at(datacenter) if datacenter else self.client
+        async with (
+            client.subscribe(self.balancer.service) as subscription,
+            background_tasks() as nursery,
+        ):
+            if not datacenter:
+                nursery.start_soon(self.report_outages, subscription)
+            async for _ in subscription:
+                if (instances := subscription.view.instances) is not self.instances[datacenter]:
+                    self.instances[datacenter] = instances
+                    self.publish()
+                self.answered.set()
+
+    async def use_agent_copy(self) -> None:
+        """Make the agent keep a copy of the service, and use that until a server has answered.
+
+        So a worker that starts during an outage of the servers gets what the others have.
+        """
+        with trio.move_on_after(CACHE_AFTER_SECONDS):
+            await self.answered.wait()
+        while True:
+            with suppress(catalog.CatalogError):  # the subscription reports errors
+                copy = await self.client.lookup(
+                    self.balancer.service,
+                    healthy=False,
+                    consistency=catalog.Consistency.STALE,
+                    max_age=CACHE_SECONDS,
+                )
+                if not self.answered.is_set() and copy.instances and not self.knows_distant():
+                    self.instances[""] = copy.instances
+                    self.publish()
+                    _report(self.balancer, "no server has answered, so this is the agent's copy")
+            await trio.sleep(CACHE_SECONDS if self.answered.is_set() else OUTAGE_POLL_SECONDS)
+
+    async def use_own_instances(self) -> None:
+        """Use the instances that are registered with the agent while no others are known."""
+        while not self.is_remote:
+            await trio.sleep(OUTAGE_POLL_SECONDS)
+            if self.answered.is_set() or self.instances[""] or self.knows_distant():
+                return
+            with suppress(catalog.CatalogError):  # the subscription reports errors
+                here = f"{(await self.client.ask(Info())).name}/"
+                if not all(one.name.startswith(here) for one in self.balancer.endpoints):
+                    return  # it knows more, from before a new token or a `fork`
+                own = await _own_instances(self.client, self.balancer.service)
+                is_news = own or self.balancer.endpoints  # the last one may have left
+                if is_news and not self.answered.is_set() and not self.instances[""]:
+                    self.balancer.update(_endpoint(one, 0, 0.0) for one in own)
+                    _report(self.balancer, "no server has answered, so these are the agent's own")
+
+    def knows_distant(self) -> bool:
+        """Return whether the balancer has instances of data centres that `client` does not ask."""
+        return any(one.priority > self.is_remote for one in self.balancer.endpoints)
+
+    async def report_outages(self, subscription: catalog.Subscription) -> None:
+        """Keep `Balancer.outage` true. A subscription waits for the registry without an error."""
+        await self.answered.wait()
+        while True:
+            await trio.sleep(OUTAGE_POLL_SECONDS)
+            if subscription.age > OUTAGE_SECONDS:
+                _report(self.balancer, "the agent or a majority of the servers does not answer")
+            else:
+                self.balancer.outage = ""
+
+    async def read_datacenters(self, nursery: trio.Nursery) -> None:
+        if self.balancer.datacenter or not self.balancer.config.other_datacenters:
+            return
+        here = (await self.client.ask(Info())).datacenter
+        for name in (one.name for one in await self.client.ask(Datacenters()) if one.name != here):
+            if name not in self.instances:  # its servers may be down, so begin with what is known
+                known = (one for one in self.inherited if one.node.datacenter == name)
+                self.instances[name] = tuple(known)
+                nursery.start_soon(keep_trying, partial(self.subscribe, name), lambda _: None)
+            self.instances[name] = self.instances.pop(name)
+
+    async def read_distances(self) -> None:
+        nodes = {one.node.name for one in self.instances[""]}
+        if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
+            return
+        me = (await self.client.ask(Info())).name
+        reply = await self.client.ask(Coordinates(consistency=catalog.Consistency.STALE))
+        places = {one.node: one for one in reply.value}
+        if me in places:
+            distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
+            self.distances = {name: one for name, one in distances.items() if isfinite(one)}
+
+    def publish(self) -> None:
+        nearest = min(self.distances.values(), default=0.0)  # for nodes without a coordinate
+        self.balancer.update(
+            _endpoint(
+                one,
+                priority + self.is_remote,
+                0.0 if priority else self.distances.get(one.node.name, nearest),
+            )
+            for priority, instances in enumerate(self.instances.values())
+            for one in instances
+        )
+
+
+async def _own_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
+    """Return the instances of a service that are registered with the agent itself."""
+    info, checks = await client.ask(Info()), await client.ask(LocalChecks())
+    node = catalog.Node(info.name, parse_address(info.address)[0])
+
+    def states(service_id: str | None) -> tuple[CheckState, ...]:
+        return tuple(one.state for one in checks if (one.service and one.service.id) == service_id)
+
+    return [
+        catalog.Instance(node, service, None, states(service.id), 0, 0, states(None))
+        for service in await client.ask(LocalServices())
+        if service.name.lower() == name.lower()
+    ]
+
+
+def _endpoint(instance: catalog.Instance, priority: int, distance: float) -> Endpoint:
+    service, node = instance.service, instance.node
+    host, port = instance.address, service.port
+    if priority and (wan := service.tagged_addresses.get("wan")):
+        host, port = wan.address, wan.port or port
+    elif priority and not service.address:
+        host = node.tagged_addresses.get("wan", host)
+    warns = instance.status is catalog.Status.WARNING
+    return Endpoint(
+        f"{node.name}/{service.id}",
+        host,
+        port,
+        weight=service.weights.warning if warns else service.weights.passing,
+        tags=service.tags,
+        meta=service.meta,
+        priority=priority,
+        distance=distance,
+        problem=next(iter(_problems(instance)), ""),
+        row=instance,
+    )
+
+
+def _problems(instance: catalog.Instance) -> Iterable[str]:
+    if instance.service.terminating:
+        yield DRAINING
+    for check in instance.all_checks:
+        if check.status not in (catalog.Status.PASSING, catalog.Status.WARNING):
+            output = " ".join((check.output or check.notes).split())[:120]
+            yield f"its check {check.id} is {check.status.value}: {output}".removesuffix(": ")
+    if not instance.service.port:
+        yield "it is registered without a port"

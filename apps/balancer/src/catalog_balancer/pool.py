@@ -1,0 +1,437 @@
+"""The rules of the load balancer, without I/O, clock or threads.
+
+A request goes to an instance that passes four filters:
+
+1. The registry reports it as usable, and it has the wanted tags and metadata.
+2. It is not ejected (see `outliers`), or its probe is due. If all instances are ejected, the fault
+   is probably ours or the request's, so all of them are used.
+3. No remaining instance is in a nearer data centre.
+4. It is about as near as the nearest remaining instance.
+
+The policy then chooses among these instances.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from hashlib import blake2b
+from ipaddress import ip_address
+from itertools import accumulate, count
+from math import gcd, inf, log
+from random import Random
+from typing import Any, Final, Literal
+
+from attrs import define, field, frozen
+from attrs.validators import ge, gt, in_, instance_of, optional
+
+from catalog import CatalogError
+from catalog_balancer.outliers import Failure, Health, OutlierDetector
+from quorumkit.addresses import format_address
+
+LATENCY_WEIGHT: Final = 0.3
+"""The least share of a new sample in an instance's average latency; after a pause it is more."""
+LATENCY_SECONDS: Final = 5.0
+"""The age at which a latency is forgotten, so that an instance that was slow is tried again."""
+UNMEASURED_SECONDS: Final = 0.1
+"""The latency that an error must exceed to count for an instance that has had no success."""
+SLOW_FACTOR: Final = 3.0
+"""Latencies count only if they differ by this factor, so that noise does not move requests."""
+ERROR_WEIGHT: Final = 0.1
+"""The share of a new result in an instance's average error rate."""
+GOLDEN_RATIO: Final = 0.618
+"""Steps of this part of a circle spread most evenly over it."""
+REASONS_MAX: Final = 10
+"""The instances that an error describes."""
+HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
+"""Its last label is no number, or it would be an IP address."""
+
+
+class NoInstance(CatalogError):
+    """No instance of a service can be used, so the request was not sent."""
+
+
+def _strings(value: Iterable[str]) -> tuple[str, ...]:
+    return (value,) if isinstance(value, str) else tuple(value)
+
+
+@frozen(kw_only=True)
+class BalancerConfig:
+    """The settings of a load balancer. All times are in seconds."""
+
+    policy: Literal["least_loaded", "round_robin"] = field(
+        default="least_loaded", validator=in_(("least_loaded", "round_robin"))
+    )
+    """Under both policies the instances take turns by their weights. With `least_loaded` a request
+    goes to a second, random instance if that has fewer requests in flight for its weight, or has
+    the same weight and is much faster (Mitzenmacher, "The power of two choices in randomized load
+    balancing", 2001). A request with a key uses consistent hashing instead."""
+    key_header: str = ""
+    """The HTTP header whose value is the key for consistent hashing."""
+    tags: tuple[str, ...] = field(default=(), converter=_strings)
+    """Only instances with all of these tags are used; as in DNS, their case is ignored."""
+    meta: Mapping[str, str] = field(factory=dict, hash=False)
+    """Only instances with all of these items in their metadata are used."""
+    distance_margin: float = field(default=0.015, validator=ge(0))
+    """Instances whose round trip takes this much longer than the shortest one are a reserve. `inf`
+    ignores distances within a data centre."""
+    other_datacenters: bool = True
+    """True to use the nearest other data centre when no instance is left in this one."""
+    wait: float | None = field(default=None, validator=optional(ge(0)))
+    """The time for which a request waits while there is no instance. By default it is 5 s, or the
+    request's timeout if the last instance has just left, as it does during a reload."""
+    ejection: float = field(default=1.0, validator=gt(0))
+    """The time until the first probe of an instance that has failed."""
+    ejection_max: float = field(default=30.0, validator=gt(0))
+    """The longest time between two probes."""
+    attempts_max: int = field(default=3, validator=ge(1))
+    """The instances that one request may try."""
+    retry_ratio: float = field(default=0.2, validator=ge(0))
+    """The retries that each request adds to the retry budget."""
+    retry_rate: float = field(default=10.0, validator=ge(0))
+    """The retries that each second adds to the retry budget."""
+    retry_burst: float = field(default=200.0, validator=ge(0))
+    """The size of the retry budget. It should exceed the requests in flight to one instance."""
+
+
+@frozen
+class Endpoint:
+    """An instance as the balancer sees it. `name`, `host` and `port` together identify it."""
+
+    name: str
+    host: str
+    port: int
+    weight: int = field(default=1, kw_only=True, validator=[instance_of(int), ge(0)])
+    """Its share of the requests, relative to the others; 0: none."""
+    tags: tuple[str, ...] = field(default=(), kw_only=True, converter=_strings)
+    meta: Mapping[str, str] = field(factory=dict, kw_only=True, hash=False)
+    priority: int = field(default=0, kw_only=True)
+    """It is used only if none with a lower number is left; 0 is the local data centre."""
+    distance: float = field(default=0.0, kw_only=True)
+    """The estimated round trip time in seconds."""
+    problem: str = field(default="", kw_only=True)
+    """Why the registry says that it must not be used; empty if it is usable."""
+    row: Any = field(default=None, kw_only=True, eq=False)
+    """The registry's value: an `Instance`, or the row of a custom registry."""
+
+    @property
+    def address(self) -> str:
+        """`host:port`."""
+        return format_address((self.host, self.port))
+
+
+@frozen
+class EndpointStatistics:
+    """The request counts, latency and ejection state of one instance."""
+
+    endpoint: Endpoint
+    requests: int
+    failures: int
+    in_flight: int
+    latency: float | None
+    """The moving average in seconds; `None` before the first answer."""
+    ejected: bool
+
+
+@define(eq=False)
+class _State:
+    endpoint: Endpoint
+    requests: int = 0
+    failures: int = 0
+    in_flight: int = 0
+    latency: float = 0.0
+    measured_at: float = -inf
+    error_rate: float = 0.0
+    """The moving average, with client errors."""
+    health: Health = field(factory=Health)
+    failure: str = ""
+    """The reason of its last failure."""
+    hashed: bytes = b""
+    """Its name for consistent hashing; with its address only if another instance has that name."""
+
+
+@frozen(eq=False)
+class Attempt:
+    """One request to one instance. It must be passed to `Pool.finish` once."""
+
+    endpoint: Endpoint
+    started: float
+    is_probe: bool
+    state: _State = field(repr=False)
+    has_key: bool = False
+
+
+class _Rotation:
+    """Weighted round robin in logarithmic time.
+
+    Each instance has as many places on a circle as its weight. The turns walk around it in steps
+    that visit each place once in a cycle, and that spread the turns of each instance evenly.
+    """
+
+    def __init__(self, choices: Sequence[_State]) -> None:
+        self.choices = choices
+        unit = gcd(*(one.endpoint.weight for one in choices))
+        self._bounds = list(accumulate(one.endpoint.weight // unit for one in choices))
+        self.cycle = self._bounds[-1] if choices else 1
+        steps = count(round(GOLDEN_RATIO * self.cycle))
+        self._step = next(step for step in steps if gcd(step, self.cycle) == 1)
+        self._places = {one: place for place, one in enumerate(choices)}
+
+    def at(self, turn: int) -> _State:
+        return self.choices[bisect(self._bounds, turn * self._step % self.cycle)]
+
+    def other_than(self, first: _State, random: Random) -> _State:
+        """Draw one of the other instances, by their weights."""
+        place = self._places[first]
+        start = self._bounds[place - 1] if place else 0
+        width = self._bounds[place] - start
+        drawn = random.randrange(self.cycle - width)
+        return self.choices[bisect(self._bounds, drawn if drawn < start else drawn + width)]
+
+
+class Pool:
+    """The instances of one service. Each method gets the time in seconds from a monotonic clock."""
+
+    def __init__(self, service: str, config: BalancerConfig, random: Random) -> None:
+        self.service = service
+        self.config = config
+        self._random = random
+        self._states: dict[tuple[str, str, int], _State] = {}
+        self._usable: list[_State] = []
+        """The instances that pass filter 1."""
+        self._rotation = _Rotation(())
+        """The instances that pass all filters, until the time `_rotation_until`."""
+        self._has_reserve = False
+        """True if the filters 3 and 4 have removed instances."""
+        self._turn = random.getrandbits(32)
+        """It begins anywhere, so that consumers that start together choose different instances."""
+        self._shift = random.getrandbits(32)
+        self._outliers = OutlierDetector(config.ejection, config.ejection_max)
+        self._rotation_until = -inf
+        self._budget = config.retry_burst
+        self._budget_at: float | None = None
+
+    def update(self, endpoints: Iterable[Endpoint]) -> None:
+        """Replace the instances. The observations of those that remain are kept."""
+        known, self._states = self._states, {}
+        for endpoint in endpoints:
+            key = (endpoint.name, endpoint.host, endpoint.port)
+            state = self._states[key] = known.get(key) or _State(endpoint)
+            if state.endpoint.problem and not endpoint.problem:
+                self._outliers.restore(state.health)  # the registry has seen it recover
+            state.endpoint = endpoint
+        names = Counter(name for name, _, _ in self._states)
+        for (name, _, _), one in self._states.items():
+            one.hashed = f"{name}\0{one.endpoint.address if names[name] > 1 else ''}".encode()
+        self._usable = [one for one in self._states.values() if not self._problem(one.endpoint)]
+        self._outliers.update([one.health for one in self._usable])
+        self._rotation_until = -inf
+
+    def start(self, *, now: float, key: str | bytes | None = None) -> Attempt | None:
+        """Choose the instance for a new request; return `None` if there is none.
+
+        Requests with equal keys go to the same instance. When that one leaves, only its keys move.
+        """
+        if now >= self._rotation_until or self._outliers.changed:
+            self._rebuild_rotation(now)
+        if not self._rotation.choices:
+            return None
+        self._refill(now, self.config.retry_ratio)
+        self._turn += 1
+        if self.config.policy == "least_loaded" and not self._turn % self._rotation.cycle:
+            # A fixed order would send each n-th request of a loop to the same instance.
+            self._shift = self._random.randrange(self._rotation.cycle)
+        return self._begin(self._rotation, self._turn + self._shift, key, now)
+
+    def retry(
+        self, earlier: Collection[Attempt], *, now: float, key: str | bytes | None = None
+    ) -> Attempt | str:
+        """Choose another instance for a request that has failed, or return why there is none."""
+        tried = {one.state for one in earlier}
+        left = [one for one in self._usable if one not in tried]
+        failed = {one.endpoint.address for one in earlier}  # several IDs may have one address
+        choices = self._filter(
+            [one for one in left if one.endpoint.address not in failed] or left, now
+        )
+        self._refill(now, 0.0)
+        if not choices or len(earlier) >= self.config.attempts_max:
+            self._outliers.excuse([one.health for one in tried])
+            if choices:
+                return f"it has had its {self.config.attempts_max} attempts"
+            return "no other instance is left"
+        if self._budget < 1:
+            return "the retry budget is used up"
+        self._budget -= 1
+        return self._begin(_Rotation(choices), self._random.getrandbits(32), key, now)
+
+    def finish(
+        self,
+        attempt: Attempt,
+        *,
+        now: float,
+        failure: str | None = "",
+        kind: Failure = Failure.NO_ANSWER,
+    ) -> None:
+        """Record the end of an attempt, which includes the body of its response.
+
+        Args:
+            attempt: from `start` or `retry`.
+            now: the time.
+            failure: why the attempt failed; empty for a success; `None` if the caller gave up.
+            kind: the way in which it failed.
+
+        """
+        state, health = attempt.state, attempt.state.health
+        state.in_flight -= 1
+        took = now - attempt.started
+        is_first = state.measured_at == -inf  # a quick error must not set the first latency either
+        if failure == "" or took > (UNMEASURED_SECONDS if is_first else state.latency):
+            self._measure(state, took, now)
+        if failure is None:
+            if attempt.is_probe:
+                health.probe_at, self._rotation_until = now + health.duration, -inf
+            return
+        state.error_rate += ERROR_WEIGHT * (bool(failure) - state.error_rate)
+        if not failure or kind is Failure.CLIENT_ERROR:
+            self._outliers.succeeded(health, started=attempt.started, now=now)
+            return
+        state.failures += 1
+        state.failure = failure
+        # With one key, the other instances get no requests either, and so they are a reserve.
+        fails_alone = attempt.has_key and self._outliers.fails_alone(health, now)
+        has_reserve = self._has_reserve or fails_alone
+        self._outliers.failed(
+            health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
+        )
+
+    def addresses(self) -> set[str]:
+        """Return the addresses of the instances that pass filter 1."""
+        return {one.endpoint.address for one in self._usable}
+
+    def explain(self) -> str:
+        """Return, for each instance, why it was not used or how it failed."""
+        reasons = [
+            f"{one.endpoint.name} at {one.endpoint.address}: {why}"
+            for one in self._states.values()
+            if (
+                why := self._problem(one.endpoint)
+                or (one.failure if one.health.consecutive else "")
+            )
+        ]
+        if len(reasons) > REASONS_MAX:
+            reasons[REASONS_MAX:] = [f"and {len(reasons) - REASONS_MAX} more"]
+        return "; ".join(reasons) if self._states else "it has no instance"
+
+    def statistics(self) -> tuple[EndpointStatistics, ...]:
+        """Return the observations of all instances."""
+        return tuple(
+            EndpointStatistics(
+                one.endpoint,
+                one.requests,
+                one.failures,
+                one.in_flight,
+                None if one.measured_at == -inf else one.latency,
+                ejected=one.health.ejected is not None,
+            )
+            for one in self._states.values()
+        )
+
+    def _problem(self, endpoint: Endpoint) -> str:
+        for tag in self.config.tags:
+            if tag.lower() not in map(str.lower, endpoint.tags):
+                return f"it lacks the tag {tag!r}"
+        for name, value in self.config.meta.items():
+            if endpoint.meta.get(name) != value:
+                return f"its metadata lacks {name}={value}"
+        if not _is_host(endpoint.host):
+            return f"{endpoint.host!r} is neither a host name nor an IP address"
+        return endpoint.problem or ("" if endpoint.weight else "its weight is 0")
+
+    def _measure(self, state: _State, took: float, now: float) -> None:
+        share = max(LATENCY_WEIGHT, min(1.0, (now - state.measured_at) / LATENCY_SECONDS))
+        state.latency += share * (took - state.latency)
+        state.measured_at = now
+
+    def _rebuild_rotation(self, now: float) -> None:
+        choices = self._filter(self._usable, now)
+        waiting = [one.health.probe_at for one in self._usable if not _is_due(one.health, now)]
+        self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
+        self._has_reserve = len(choices) + len(waiting) < len(self._usable)
+        self._outliers.changed = False
+
+    def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
+        """Apply the filters 2 to 4."""
+        left = [one for one in usable if _is_due(one.health, now)] or usable
+        priority = min((one.endpoint.priority for one in left), default=0)
+        left = [one for one in left if one.endpoint.priority == priority]
+        limit = min((one.endpoint.distance for one in left), default=0)
+        return [one for one in left if one.endpoint.distance <= limit + self.config.distance_margin]
+
+    def _begin(
+        self, rotation: _Rotation, turn: int, key: str | bytes | None, now: float
+    ) -> Attempt:
+        if key is not None:
+            state = _by_hash(rotation.choices, key.encode() if isinstance(key, str) else key)
+        else:
+            state = rotation.at(turn)
+            if self.config.policy == "least_loaded":
+                state = self._better_of_two(state, rotation, now)
+        state.requests += 1
+        state.in_flight += 1
+        is_probe = state.health.ejected is not None and state.health.probe_at <= now
+        if is_probe:  # the next one is due only if this one takes very long
+            state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
+        return Attempt(state.endpoint, now, is_probe, state, has_key=key is not None)
+
+    def _better_of_two(self, first: _State, rotation: _Rotation, now: float) -> _State:
+        """Return the instance whose turn it is, or another one that is less loaded for its weight.
+
+        Envoy divides each weight by the requests in flight. That gives an idle canary many times
+        its share of a busy service. So here a request moves only if the second instance, with this
+        request, has no more load for its weight than the first one has without it.
+        """
+        if len(rotation.choices) == 1 or first.health.ejected:  # nothing must prevent a probe
+            return first
+        second = rotation.other_than(first, self._random)
+        if second.error_rate > first.error_rate + ERROR_WEIGHT / 2:
+            return first  # an instance that fails at once has few requests in flight
+        ratio = second.endpoint.weight / first.endpoint.weight
+        fast, slow = sorted((first.latency, second.latency))
+        comparable = now - min(first.measured_at, second.measured_at) < LATENCY_SECONDS
+        # Latencies count only between equal weights, so a canary gets its share while it keeps up.
+        if ratio == 1 and comparable and slow > SLOW_FACTOR * fast:
+            cost = (1 + second.in_flight) * second.latency
+            return second if cost < (1 + first.in_flight) * first.latency else first
+        return second if second.in_flight + 1 <= first.in_flight * ratio else first
+
+    def _refill(self, now: float, deposit: float) -> None:
+        """Update the retry budget, which is a token bucket."""
+        elapsed = 0.0 if self._budget_at is None else now - self._budget_at
+        earned = deposit + elapsed * self.config.retry_rate
+        self._budget, self._budget_at = min(self._budget + earned, self.config.retry_burst), now
+
+
+def _is_host(text: str) -> bool:
+    """Return whether a URL can have this host. A registry also accepts other texts."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return HOST_NAME.fullmatch(text) is not None
+    return True
+
+
+def _is_due(health: Health, now: float) -> bool:
+    """Return whether an instance is not ejected, or may get its probe."""
+    return not health.ejected or health.probe_at <= now
+
+
+def _by_hash(choices: Sequence[_State], key: bytes) -> _State:
+    """Choose by weighted rendezvous hashing (Schindelhauer and Schomaker, 2005)."""
+
+    def score(one: _State) -> float:
+        digest = blake2b(one.hashed + key, digest_size=6).digest()
+        return -one.endpoint.weight / log((int.from_bytes(digest) + 0.5) / 2**48)
+
+    return max(choices, key=score)

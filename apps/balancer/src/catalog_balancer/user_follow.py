@@ -1,0 +1,60 @@
+"""Runs the function `follow` of `Balancers` where the rest of the user's code runs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext, suppress
+from typing import Any, Final
+
+import trio
+
+import catalog
+from catalog.facades import ended
+from catalog_balancer.balancer import Balancer
+from quorumkit.bridge.from_asyncio import AsyncioCallers
+from quorumkit.bridge.from_threads import ThreadCallers
+from quorumkit.bridge.portal import Portal, with_portal
+from quorumkit.bridge.user_functions import TaskCancelled, UserLoop, in_thread, is_async
+
+LOOP_END_SECONDS: Final = 1.0
+"""The pause after asyncio has cancelled the function. The program usually ends meanwhile."""
+
+
+class UserFollow:
+    """Gives `follow` a client of `catalog.blocking`, `catalog.aio` or trio, as it needs."""
+
+    def __init__(self, function: Callable[[Any, Balancer], Any]) -> None:
+        self._function = function
+        self._loop: UserLoop | None = None
+        self._running: asyncio.AbstractEventLoop | None = None
+        self.note_loop()
+
+    def note_loop(self) -> None:
+        """Use the caller's asyncio loop, if it has one and the earlier one has ended."""
+        if self._running is None or self._running.is_closed():
+            with suppress(RuntimeError):
+                self._loop, self._running = UserLoop(), asyncio.get_running_loop()
+
+    async def __call__(self, client: catalog.Catalog, balancer: Balancer) -> None:
+        """Run the function until it ends or is cancelled; the background thread calls this."""
+        async with with_portal(nullcontext()) as (portal, _):
+            while True:
+                with suppress(TaskCancelled):  # the end of the user's loop is no error to report
+                    await self._adapted()(portal, client, balancer)
+                    return
+                await trio.sleep(LOOP_END_SECONDS)
+
+    def _adapted(self) -> Callable[[Portal, catalog.Catalog, Balancer], Awaitable[Any]]:
+        if not is_async(self._function):
+            return in_thread(self._in_thread)
+        if self._loop is None or (self._running and self._running.is_closed()):
+            return lambda _portal, client, balancer: self._function(client, balancer)
+        return self._loop.adapt(self._in_loop)
+
+    def _in_loop(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
+        return self._function(catalog.aio.Catalog(AsyncioCallers(portal, ended), client), balancer)
+
+    def _in_thread(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
+        facade = catalog.blocking.Catalog(ThreadCallers(portal, ended), client)
+        return self._function(facade, balancer)

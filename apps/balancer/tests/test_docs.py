@@ -1,0 +1,72 @@
+"""The programs of calling.md and the examples run as written, and the reference is complete."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from apps.balancer.tests.conftest import wait_until
+from catalog import AgentConfig, blocking
+from quorum.bench.cluster import free_ports
+from tests.docs.test_registries import blocks, files, run, running
+from tests.examples.test_examples import check_example
+from tests.project.test_logs import documented_events, logged_events
+
+__all__ = ["files"]  # the fixture that writes the programs of the tutorial
+
+APP = Path(__file__).resolve().parents[1]
+CALLING = blocks((APP / "docs" / "calling.md").read_text(), "example")
+
+
+@pytest.mark.long
+def test_a_consumer_calls_a_provider():
+    """Both find their agent in the environment.
+
+    The consumer never closes its `Balancers`, and still exits without a warning.
+    """
+    (port,) = free_ports(1)
+    Path("web.py").write_text(CALLING["provider"].replace("8000", str(port)))
+    with (
+        blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent,
+        running("-m", "uvicorn", "web:app", f"--port={port}", CATALOG_AGENT=agent.address),
+    ):
+        wait_until(lambda: agent.lookup("web").instances)
+
+        printed = run(
+            "-c", CALLING["consumer"], stderr=subprocess.STDOUT, CATALOG_AGENT=agent.address
+        )
+
+    assert "hello\n" == printed
+
+
+@pytest.mark.long
+def test_the_rows_of_a_custom_registry_feed_a_balancer():
+    """The first of its two addresses leads nowhere."""
+    program = f"""
+import catalog.blocking
+from backends import *
+from catalog_balancer import BalancerConfig
+{CALLING["follow"]}
+with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PROXY) as node:
+    node.do(Add(Backend("a", "shop", "10.0.1.1", 8000)))
+    servers = "127.0.0.1:1," + node.address
+    with Balancers(servers, follow=follow, config=BalancerConfig(wait=60)) as balancers:
+        with balancers["shop"].pick() as instance:
+            print(instance.address)
+"""
+
+    assert "10.0.1.1:8000\n" == run("-c", program)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("path", sorted(APP.glob("examples/*.py")), ids=lambda path: path.name)
+def test_an_example_prints_what_it_promises(path):
+    """It also exits by itself, with warnings treated as errors."""
+    check_example(path)
+
+
+def test_every_event_is_documented_with_its_fields():
+    """The table lists exactly the fields that the logging calls pass."""
+    page = (APP / "docs" / "reference.md").read_text()
+
+    assert logged_events(APP / "src" / "catalog_balancer") == documented_events(page, "catalog")

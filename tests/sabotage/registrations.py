@@ -1,0 +1,21 @@
+"""Broken rules of the registrations, on which a load balancer relies."""
+
+from __future__ import annotations
+
+from catalog.features.local.owners import Owners
+from catalog.features.local.registrations import LocalState
+from tests.sabotage.rows import Named, broken
+
+OWNERS = "tests/catalog/features/local/test_owners.py::test_"
+
+
+@broken(Named(f"{OWNERS}a_service_is_critical_when_another_takes_its_address[port]"))
+def taken_port_stays_healthy(patch):
+    """Requests go to another service that has taken the port."""
+    patch.setattr(Owners, "displace_others", lambda *_: set())
+
+
+@broken(Named(f"{OWNERS}only_the_operator_ends_draining_and_maintenance[Drain]"))
+def registration_ends_draining(patch):
+    """A new worker brings an instance back that the operator has drained."""
+    patch.setattr(LocalState, "as_registered", lambda _, service: service)
