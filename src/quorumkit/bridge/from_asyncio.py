@@ -107,6 +107,8 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
 
     def _start_submitted(self, _reply: object) -> None:
         for call, future in self._take_submitted():
+            if future.cancelled():
+                continue  # `portal.cancel` may reach the call only after it has been sent
             try:
                 call.start(partial(self._end_call, partial(self._reply, future), call.writes))
             except Exception as error:  # noqa: BLE001 - raised where the caller waits

@@ -405,20 +405,38 @@ async def test_a_batch_whose_replies_pile_up_is_repeated(tmp_path, monkeypatch, 
     assert "closes the connection from a client: too many replies" in caplog.text
 
 
-def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone():
-    """The trio thread is busy meanwhile, so all arrive together, and so does the cancellation."""
+async def keep_trio_busy(notes):
+    """Queue a function that blocks the trio thread. Return its task, and events for both ends."""
+    began, go_on = threading.Event(), threading.Event()
+    busy = asyncio.create_task(notes.server.look(lambda: began.set() or go_on.wait(30)))
+    await asyncio.sleep(0)
+    return busy, began, go_on
+
+
+@pytest.mark.parametrize("is_same_turn", [True, False])
+def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone(is_same_turn):
+    """The trio thread is busy meanwhile, so all arrive together.
+
+    It finds the cancellation in the same turn, or only in the next one, after the batch has begun.
+    """
 
     async def main():
         async with aio.open_replica("a", Notes(), **parts()[1]) as notes:
             await notes.do(Notes.mark)
-            before, go_on = notes.server.applied_index, threading.Event()
-            busy = asyncio.create_task(notes.server.look(partial(go_on.wait, 30)))
+            before = notes.server.applied_index
+            first, first_began, first_may_end = await keep_trio_busy(notes)
+            assert first_began.wait(30)
+            second, second_began, second_may_end = await keep_trio_busy(notes)
             tasks = [asyncio.create_task(notes.do(Notes.add, number)) for number in range(4)]
             await asyncio.sleep(0)
+            if not is_same_turn:
+                first_may_end.set()
+                assert second_began.wait(30)
             tasks[1].cancel()
             await asyncio.wait([tasks.pop(1)])
-            go_on.set()
-            assert await asyncio.gather(busy, *tasks) == [True, 0, 2, 3]
+            first_may_end.set()
+            second_may_end.set()
+            assert await asyncio.gather(first, second, *tasks) == [True, True, 0, 2, 3]
             assert await notes.read(Notes.all) == [0, 2, 3]
             assert notes.server.applied_index <= before + 2
 
