@@ -28,17 +28,6 @@ BENCHMARKS = {
     "report": "all tables of benchmarks/results.md, measured again",
     "picture": "the picture of the README, drawn from the recorded results",
 }
-EXPERIMENTS = {
-    "core": "the Raft core alone: three servers in one thread, no input or output",
-    "wire": "messages as bytes, beside cbor2",
-    "journal": "the journal, beside a bare write and sync of the same bytes",
-    "sessions": "the cost of sessions per command",
-    "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
-    "stop": "SIGTERM of a leader: the hand-over, and the saving of a small and a large state",
-    "page": "the web page in Chromium: first view, changes, and the cost of open pages",
-    "custom_registry": "the CPU time of a server for routers that watch, and for kept rows",
-}
-"""These measure one part, to decide a question of design. They are in `experiments/`."""
 MODULES = {
     "sqlite": "sqlite.database",
     "gossip": "gossip.membership",
@@ -55,7 +44,7 @@ def main() -> int:
         return 0
     if name.startswith("-"):
         name, arguments = "calls", sys.argv[1:]
-    if name not in BENCHMARKS | EXPERIMENTS:
+    if name not in BENCHMARKS:
         print(f"error: there is no benchmark {name!r}\n\n{usage()}", file=sys.stderr)
         return 2
     sys.argv[0] = f"python -m benchmarks {name}"
@@ -86,8 +75,6 @@ def usage() -> str:
     """Return the command line, and the list of benchmarks."""
     width = max(map(len, BENCHMARKS)) + 2
     lines = [f"  {name:<{width}}{what}" for name, what in BENCHMARKS.items()]
-    lines += ["\nExperiments, for contributors:"]
-    lines += [f"  {name:<{width}}{what}" for name, what in EXPERIMENTS.items()]
     return "\n".join(["python -m benchmarks [NAME] [--quick] [--json] [--help]\n", *lines])
 
 

@@ -15,7 +15,7 @@ and then the configuration as `Members.to_bytes` has it. All numbers are little-
 
 `unpack` checks only the format, not the order of terms. Every count is checked against the input's
 length before anything is allocated, so memory stays within a small multiple of the input.
-`python -m benchmarks wire` measures about 0.1 µs an entry each way.
+An entry takes about 0.1 µs each way.
 """
 
 from __future__ import annotations

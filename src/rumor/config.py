@@ -139,10 +139,6 @@ class Config:
     datagram_bytes_max: int = 1400
     """Largest datagram; below the path's MTU, so that nothing is fragmented."""
 
-    compression: bool = False
-    """Compress long datagrams and streams before encrypting them. All members read both forms, so
-    the setting can be changed on one member at a time."""
-
     exchange_interval: float = 5.0
     """Time between two push-pull exchanges with a random member; it repairs what gossip missed.
     Grows by itself in clusters of more than 32 members. Equal lists cost about 100 bytes."""

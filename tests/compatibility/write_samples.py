@@ -131,10 +131,10 @@ def shrink(folder: Path) -> None:
 def main() -> None:
     """Replace the folder of the release that the command line names."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("release", help="for example 0.4")
+    parser.add_argument("release", help="for example 0.5")
     release = parser.parse_args().release
     if not release.replace(".", "", 1).isdigit():
-        parser.error("a release is two numbers, such as 0.4")
+        parser.error("a release is two numbers, such as 0.5")
     folder = SAMPLES / release
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)

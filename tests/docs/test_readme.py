@@ -98,8 +98,7 @@ def test_the_map_beside_the_paper_names_what_is_there():
 
 def test_every_setting_and_error_named_in_the_docs_exists():
     """`Config.x` is a field; an error in the table of errors is a public class."""
-    current = [path for path in DOCS if path.name != "earlier-releases.md"]  # an old changelog
-    text = "".join(path.read_text() for path in current)
+    text = "".join(path.read_text() for path in DOCS)
     for field in re.findall(r"`Config\.([a-z_]+)`", text):
         assert hasattr(quorum.Config(), field) or hasattr(rumor.Config(), field), field
     table = (ROOT / "docs" / "reference" / "errors.md").read_text()

@@ -6,8 +6,6 @@ import sys
 
 import pytest
 
-from tests.life.faults import FAULTS
-from tests.life.kinds.kind import ROOT
 from tests.life.life import Life, random_steps
 from tests.life.load import ONE_ORDER, Ledger
 from tests.life.steps import BEGINNINGS, LATER_STEPS, STEPS
@@ -82,11 +80,3 @@ def test_a_restore_excuses_only_the_orders_between_the_backup_and_itself():
     for stored in (saved, later, saved | later | undone):
         with pytest.raises(Failure):
             ledger.audit(stored)
-
-
-@pytest.mark.parametrize("name", FAULTS)
-def test_a_planted_fault_still_fits_the_sources(name):
-    """Their lives are too slow for each run of the tests, so nothing else would notice."""
-    fault = FAULTS[name]
-
-    assert (ROOT / "src" / fault.file).read_text("utf-8").count(fault.right) == 1

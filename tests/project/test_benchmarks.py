@@ -12,8 +12,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks import picture, report
-from benchmarks.__main__ import BENCHMARKS, EXPERIMENTS
-from benchmarks.agent.browser import CHROMIUM, NO_CHROMIUM
+from benchmarks.__main__ import BENCHMARKS
 from benchmarks.agent.cluster import LOAD
 from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
@@ -28,11 +27,9 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", sorted((BENCHMARKS | EXPERIMENTS).keys() - {"report", "picture"}))
+@pytest.mark.parametrize("name", sorted(BENCHMARKS.keys() - {"report", "picture"}))
 def test_a_benchmark_runs_and_prints_its_ratios(name):
     """It runs in its quick mode and prints a table."""
-    if name == "page" and CHROMIUM is None:
-        pytest.skip(NO_CHROMIUM)
     if name == "consul" and not LOAD.exists():
         pytest.skip("its load generator needs Go: run benchmarks/peers/build consul-load")
     line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
@@ -66,16 +63,6 @@ def test_a_benchmark_that_forks_ends_quietly_as_a_background_job():
 
 
 @pytest.mark.long
-def test_the_floor_serves_all_workloads_of_the_comparison():
-    """It is measured like a peer."""
-    line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
-    line += ["--against", f"floor={sys.executable} -m benchmarks.experiments.floor_node"]
-    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=True)
-
-    assert "floor" in done.stdout
-
-
-@pytest.mark.long
 def test_a_benchmark_of_another_name_is_refused_with_the_list():
     """The status is 2, as for any invalid command line."""
     line = [sys.executable, "-m", "benchmarks", "everything"]
@@ -83,7 +70,7 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
 
     assert done.returncode == 2
     assert "there is no benchmark 'everything'" in done.stderr
-    assert all(f"  {name}  " in done.stderr for name in BENCHMARKS | EXPERIMENTS)
+    assert all(f"  {name}  " in done.stderr for name in BENCHMARKS)
 
 
 @pytest.mark.long
@@ -101,13 +88,13 @@ def test_features_are_measured_against_the_core_without_them():
 def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     """The text around them stays, and each new table says when and where it was measured."""
     page = tmp_path / "page.md"
-    wire = "<!-- python -m benchmarks wire -->\nold figures\n<!-- end -->"
-    other = "<!-- python -m benchmarks core --runs 3 -->\nother figures\n<!-- end -->"
-    page.write_text(f"Before.\n{wire}\nBetween.\n{other}\n")
+    failover = "<!-- python -m benchmarks failover -->\nold figures\n<!-- end -->"
+    other = "<!-- python -m benchmarks compare --runs 3 -->\nother figures\n<!-- end -->"
+    page.write_text(f"Before.\n{failover}\nBetween.\n{other}\n")
 
-    report.main(["wire", "--quick", f"--page={page}", f"--output={page}"])
+    report.main(["failover", "--quick", f"--page={page}", f"--output={page}"])
 
-    assert page.read_text().startswith("Before.\n<!-- python -m benchmarks wire -->\n")
+    assert page.read_text().startswith("Before.\n<!-- python -m benchmarks failover -->\n")
     assert "old figures" not in page.read_text()
     assert page.read_text().endswith(f"{machine()}.*\n<!-- end -->\nBetween.\n{other}\n")
 

@@ -34,7 +34,6 @@ def test_presets_leave_helpers_time_for_their_nacks(config: Config) -> None:
         {"gossip_nodes": 2.5},
         {"events_max": True},
         {"events_max": 16_385},
-        {"compression": 1},
         {"tuning": {"buddy": False}},
         {"datagram_bytes_max": 500},
         {"datagram_bytes_max": 70_000},

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
-from typing import Any
 
 import pytest
 
@@ -12,7 +10,6 @@ from quorum.core.effects import Role
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.world import run
 from tests.simulation.raft.world.pages import text
-from tests.simulation.raft.world.player import page
 from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Step
 
 RECORDS: list[Record] = [
@@ -29,15 +26,6 @@ RECORDS: list[Record] = [
     Note(2.0, "n1", "dies (crash), 1 writes lost"),
     Note(2.5, "", "VIOLATION of Election Safety: two lead term 1"),
 ]
-
-
-def data_of(whole: str) -> dict[str, Any]:
-    """Return the data that the page's script reads."""
-    (inner,) = re.findall(
-        r'<script type="application/json" id="data">(.*?)</script>', whole, re.DOTALL
-    )
-    data: dict[str, Any] = json.loads(inner)
-    return data
 
 
 def test_text_has_a_line_for_all_that_happened_in_order():
@@ -62,40 +50,12 @@ def test_text_has_a_line_for_all_that_happened_in_order():
     assert expected.splitlines() == list(text(RECORDS))
 
 
-def test_data_in_a_page_is_escaped():
-    """Texts of a run (commands, names, exceptions) are data, whatever they contain."""
-    evil = "</script><script>alert(1)</script><!-- & $data ${title} \u2028"
-    records: list[Record] = [
-        Note(0.0, evil, evil),
-        Step(0.0, evil, Role.LEADER, 1, 0, (evil,), (evil,)),
-    ]
-    whole = page(records, title=evil, subtitle=evil)
-
-    assert "<script>alert" not in whole
-    assert 2 == whole.count("<script") == whole.count("</script>")
-    assert evil == data_of(whole)["title"]
-    assert evil == data_of(whole)["frames"][0]["node"]
-
-
-def test_a_page_needs_nothing_from_outside():
-    """The only URL in the page is the SVG namespace."""
-    addresses = re.findall(r"""\w+://[^\s"'<]+""", page(RECORDS, title="t"))
-
-    assert {"http://www.w3.org/2000/svg"} == set(addresses)
-    assert not re.search(r"\b(src|href|@import|url\((?!#))", page(RECORDS, title="t"))
-
-
-def test_an_empty_trace_makes_a_page():
-    """Nothing happened, and that can be seen."""
-    assert [] == data_of(page([], title="t"))["frames"]
-
-
 @pytest.mark.parametrize("seed", [4, 7])
-def test_equal_runs_give_equal_pages(seed):
-    """They are identical byte for byte, and tracing does not change the run."""
+def test_equal_runs_give_equal_texts(seed):
+    """Tracing does not change the run."""
     first, second = (run(seed, steps=200, trace=True) for _ in range(2))
 
-    assert page(first.timeline, title="") == page(second.timeline, title="")
+    assert list(text(first.timeline)) == list(text(second.timeline))
     assert run(seed, steps=200).digests == first.digests
 
 
@@ -110,7 +70,7 @@ def test_messages_of_a_run_end_as_the_network_decides():
     assert all(flight.arrival >= end for flight in flights if flight.fate is Fate.UNDER_WAY)
 
 
-def test_the_command_writes_both_forms(tmp_path, capsys, monkeypatch):
+def test_the_command_writes_the_trace(tmp_path, capsys, monkeypatch):
     """The files go into the named directory, and stdout remains one JSON object."""
     monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
     options = ["--first", "3", "--seeds", "1", "--steps", "300", "--json", "--trace", str(tmp_path)]
@@ -118,7 +78,6 @@ def test_the_command_writes_both_forms(tmp_path, capsys, monkeypatch):
 
     promise = json.loads(capsys.readouterr().out)["violations"][0]["promise"]
     assert f"VIOLATION of {promise}" in (tmp_path / "seed-3.txt").read_text().splitlines()[-1]
-    assert promise in data_of((tmp_path / "seed-3-play.html").read_text())["title"]
 
 
 def test_only_seeds_with_a_violation_are_written_in_a_sweep(tmp_path, capsys):

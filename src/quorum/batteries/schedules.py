@@ -14,11 +14,12 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve, field, frozen
 
-from quorum import NOW, Moment, command
-from quorum.batteries.job_records import JobRecord, JobStatus, RunStatus
-from quorum.batteries.schedules_0_4 import FormerSchedules
+from quorum import NOW, Moment, command, former_fields
+from quorum.batteries.clock_vote import ClockVote
+from quorum.batteries.job_records import FORGET_SECONDS, JobRecord, JobStatus, RunStatus
+from quorum.batteries.lock import Locks
 
 ATTEMPTS_MAX: Final = 5
 """A run fails when it was interrupted so often. A rollout can interrupt it once on each machine."""
@@ -44,13 +45,17 @@ class Claim:
     next_due: datetime
 
 
+@former_fields(is_upgraded=None)
 @define
-class Schedules(FormerSchedules):
+class Schedules(Locks):
     """The replicated object for scheduled jobs. Pass it to `every`.
 
     Programs use `jobs`, `run_now` and `end_run`. The other methods are for `every`. It also serves
     as `Locks` for `hold` and `leading`, with names that no job has.
     """
+
+    records: dict[str, JobRecord] = field(factory=dict)
+    clocks: ClockVote = field(factory=ClockVote)
 
     def jobs(self) -> dict[str, JobStatus]:
         """Return the last run and the next due time of each job, by its name."""
@@ -112,7 +117,6 @@ class Schedules(FormerSchedules):
     @command
     def check_in(self, worker: str, clock: float, at: Moment = NOW) -> tuple[float | None, bool]:
         """Report a clock. Return the result of `ClockVote.time_for`, and whether a vote is open."""
-        self.is_upgraded = True
         self._forget_removed_jobs(at)
         return self._time_for(worker, clock, at), bool(self.clocks.reported)
 
@@ -195,6 +199,13 @@ class Schedules(FormerSchedules):
                 for silent in record.workers.keys() - self.clocks.counted.keys():
                     self.remove_worker(name, silent)
         return seconds
+
+    def _forget_removed_jobs(self, at: Moment) -> None:
+        for name, record in list(self.records.items()):
+            if record.workers or name in self.held:
+                record.last_held = at.time
+            elif at.time > record.last_held + FORGET_SECONDS:
+                del self.records[name]
 
     def _existing(self, name: str) -> JobRecord:
         if name not in self.records:

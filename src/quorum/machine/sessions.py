@@ -26,7 +26,7 @@ reaches its caller, but a repetition of its command gets a `WithoutResult`.
 
 **Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
 duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
-A command costs about 2 µs in a session, and 0.05 µs without (`python -m benchmarks sessions`).
+A command costs about 2 µs in a session, and 0.05 µs without.
 """
 
 from __future__ import annotations

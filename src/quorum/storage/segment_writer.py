@@ -1,7 +1,7 @@
 """Append records to a segment of the journal, in space that was reserved for them.
 
 Space is filled with zeros before it is used, for three reasons: a sync that does not change the
-file's size costs half as much (`python -m benchmarks journal`), a torn write can be recognized, and
+file's size costs half as much as one that does, a torn write can be recognized, and
 on a full disk a server can still store its term and vote. So there is always some reserved space
 after the last record, and client commands cannot use the last part of it.
 """

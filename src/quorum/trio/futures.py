@@ -7,12 +7,15 @@ from typing import Any
 
 import outcome
 import trio
-from trio.lowlevel import current_task, reschedule
+from trio.lowlevel import Abort, current_task, reschedule, wait_task_rescheduled
 
 from quorum.config import Config
 from quorum.pending.futures import Future, MakeError, SharedFuture
 from quorum.pending.requests import Pending
-from quorum.trio.suspend import suspend
+
+
+def _abort(_: object) -> Abort:
+    return Abort.SUCCEEDED
 
 
 class Waiter(Future):
@@ -32,7 +35,7 @@ class Waiter(Future):
         self._task = task = current_task()
         task.custom_sleep_data = self
         # `wait` is not a coroutine itself, because that would make each request 5 % slower.
-        return suspend()
+        return wait_task_rescheduled(_abort)
 
     def _complete(self, result: Any) -> None:
         # This repeats the logic of the base class, to save one function call for each result.
@@ -63,7 +66,7 @@ class SharedWaiter(SharedFuture):
         task = current_task()
         task.custom_sleep_data = self
         self._tasks.append(task)
-        return suspend()
+        return wait_task_rescheduled(_abort)
 
     def settle(self, result: object) -> None:
         """Give this result to all callers."""

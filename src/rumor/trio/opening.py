@@ -92,9 +92,7 @@ async def open_agent(
     if not isinstance(keyring, Keyring | None):
         raise ConfigError("keyring must be a `Keyring`, such as `Keyring(key)`, or None")
     label = cluster or ""
-    wire = Wire(
-        label, name, compress=config.compression, stream_bytes_max=config.tuning.stream_bytes_max
-    )
+    wire = Wire(label, name)
     encoded = encode_meta(meta)
     sealer = sealer_of(name, keyring, label)
     file = open_snapshot(snapshot, label, name, rejoin_after_leave=rejoin_after_leave)

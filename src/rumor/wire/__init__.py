@@ -1,4 +1,4 @@
-"""Gossip datagrams as bytes: fields, codec, compression and encryption."""
+"""Gossip datagrams as bytes: fields, codec and encryption."""
 
 from quorumkit.lazy import lazy_names
 

@@ -22,9 +22,6 @@ in which the member's name is empty, is accepted on streams only: it is used for
 A member that knows the ID of its cluster puts ``06`` and a hash of that ID (4) before the ``04``.
 Members with another ID ignore it, although all names are equal.
 
-With ``05`` in place of ``04``, the item is compressed (:mod:`rumor.wire.compression`). All members
-can read that, and those that are configured to compress write it.
-
 Nothing is coerced: the text ``"5"`` is not a number, neither is ``True``. Numbers that are not
 encoded in the shortest way are refused, and so are bytes after the item. Received bytes raise no
 other exception than :class:`~rumor.errors.ProtocolError`.
@@ -44,7 +41,6 @@ from quorumkit.strict_cbor import STRICT
 from quorumkit.versions import Versions, negotiate
 from rumor.core.messages import META_BYTES_MAX, GossipItem, Message, Name, Reply, Request
 from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, NoCommonVersion, ProtocolError
-from rumor.wire.compression import compress, decompress
 from rumor.wire.encoding import encoded_fields
 from rumor.wire.fields import (
     MESSAGES,
@@ -55,7 +51,6 @@ from rumor.wire.fields import (
     each,
     gossip_item,
 )
-from rumor.wire.probes import read_probe, write_probe
 
 MAGIC: Final = b"RUM1"
 """The first bytes of every stream."""
@@ -69,8 +64,6 @@ VERSIONS: Final = Versions(VERSION, VERSION)
 OFFER: Final = bytes((0, *VERSIONS, 0))
 """The first bytes of a frame."""
 
-COMPRESSED: Final = 5
-"""The byte before the label if the item is compressed; 2 begins a sealed datagram."""
 
 MARKED: Final = b"\x06"
 """The byte before the hash of the cluster's ID."""
@@ -80,11 +73,6 @@ LABEL_BYTES: Final = 4
 LABELS_MAX: Final = 65_536
 """Labels that are kept, so that they are not computed for each datagram."""
 
-DATAGRAM_BYTES_MAX: Final = 65_507
-"""Limit for a decompressed datagram, as for any UDP datagram."""
-
-STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Default limit for a decompressed frame."""
 
 CLUSTER_BYTES_MAX: Final = 64
 LENGTH_BYTES: Final = 4
@@ -102,21 +90,11 @@ class Wire:
     `cluster` is the name of the cluster; an empty one stands for clusters without a name.
     """
 
-    def __init__(
-        self,
-        cluster: str,
-        name: Name,
-        *,
-        compress: bool = False,
-        stream_bytes_max: int = STREAM_BYTES_MAX,
-    ) -> None:
+    def __init__(self, cluster: str, name: Name) -> None:
         if len(cluster.encode()) > CLUSTER_BYTES_MAX:
             raise ConfigError(f"cluster={cluster!r} must take at most {CLUSTER_BYTES_MAX} bytes")
-        self._compress = compress
-        self._stream_bytes_max = stream_bytes_max
         self._label = lru_cache(LABELS_MAX)(lambda recipient: label(cluster, recipient))
         self._mine = self._label(name)
-        self._head = _VERSION + self._mine
         self._any_member = self._label("")
         self._mark = b""
         self.takes_call: Callable[[], bool] = lambda: True
@@ -130,20 +108,18 @@ class Wire:
         """Write a datagram to a member; message and gossip items come from :func:`encode`."""
         count = _array_head(len(gossip)) if gossip else b"\x80"
         data = b"".join((_VERSION, self._label(recipient), b"\x82", message, count, *gossip))
-        return self._mark + (self._compressed(data) if self._compress else data)
+        return self._mark + data
 
     def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
         """Read a datagram, or raise :class:`~rumor.errors.ProtocolError`."""
         data = self._unmarked(data)
-        if data.startswith(self._head) and (probe := read_probe(data, len(self._head))):
-            return probe, ()
-        message, items = as_list(self._open(data, (self._mine,), DATAGRAM_BYTES_MAX), 2)
+        message, items = as_list(self._open(data, (self._mine,)), 2)
         return build(MESSAGES, message), () if items == [] else _gossip_items(items)
 
     def pack_frame(self, item: Request | Reply, recipient: Name | None = None) -> bytes:
         """Write a frame, with its length, to one member or to any."""
         head = _VERSION + self._label(recipient or "")
-        body = OFFER + self._mark + self._compressed(head + cbor2.dumps(encoded_fields(item)))
+        body = OFFER + self._mark + head + cbor2.dumps(encoded_fields(item))
         return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
     def unpack_request(self, body: bytes) -> Request:
@@ -155,11 +131,6 @@ class Wire:
         """Read a frame without its length, or raise :class:`~rumor.errors.ProtocolError`."""
         reply: Reply = build(REPLIES, self._open_frame(body))
         return reply
-
-    def _compressed(self, data: bytes) -> bytes:
-        head = 1 + LABEL_BYTES
-        packed = compress(data[head:]) if self._compress else None
-        return data if packed is None else bytes((COMPRESSED,)) + data[1:head] + packed
 
     def _unmarked(self, data: bytes) -> bytes:
         if not data.startswith(MARKED):
@@ -184,16 +155,15 @@ class Wire:
             error=NoCommonVersion,
         )
         data = self._unmarked(body[len(OFFER) + additions :])
-        return self._open(data, (self._mine, self._any_member), self._stream_bytes_max)
+        return self._open(data, (self._mine, self._any_member))
 
-    def _open(self, data: bytes, labels: tuple[bytes, ...], bytes_max: int) -> Any:
-        if not data or data[0] not in (VERSION, COMPRESSED):
+    def _open(self, data: bytes, labels: tuple[bytes, ...]) -> Any:
+        if not data or data[0] != VERSION:
             raise ProtocolError(f"version {data[0] if data else 'missing'}, expected {VERSION}")
         head = 1 + LABEL_BYTES
         if data[1:head] not in labels:
             raise ForeignCluster("sent to another member or cluster")
-        item = data[head:]
-        return loads(item if data[0] == VERSION else decompress(item, bytes_max))
+        return loads(data[head:])
 
 
 def label(cluster: str, recipient: Name) -> bytes:
@@ -204,7 +174,7 @@ def label(cluster: str, recipient: Name) -> bytes:
 
 def encode(item: GossipItem | Message) -> bytes:
     """Encode one gossip item or message, as :class:`~rumor.core.swim.Swim` needs it."""
-    return write_probe(item) or cbor2.dumps(encoded_fields(item))
+    return cbor2.dumps(encoded_fields(item))
 
 
 def encode_meta(meta: Mapping[str, str]) -> bytes:

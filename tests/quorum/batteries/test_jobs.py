@@ -14,12 +14,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from attrs import define, evolve, field
+from attrs import define, field
 from prometheus_client import CollectorRegistry
 
 from quorum import Members, MemoryNetwork, MemoryStorage, Moment, TcpLinks, aio, blocking
 from quorum import open_replica as open_in_trio
-from quorum.batteries import Run, RunStatus, Schedules, every, job_worker
+from quorum.batteries import Run, Schedules, every, job_worker
 from quorum.batteries.clock_vote import ClockVote
 from quorum.batteries.job_records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
 from quorum.batteries.job_scheduler import Scheduler
@@ -182,41 +182,6 @@ def test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once():
         state.complete("sweep", new.token, START, "")
     assert claim(state, "ann/1", 50, due=10) is None
     assert (1, 0) == (state.jobs()["sweep"].successes, state.jobs()["sweep"].failures)
-
-
-def test_a_worker_of_0_4_finishes_its_run_and_is_then_told_to_upgrade():
-    """Its run is neither overlapped nor repeated."""
-    state, due = Schedules(), START + timedelta(seconds=10)
-    token, _ = state.acquire("sweep", "old/1", 15.0, Moment(1, 5.0))
-    state.plan("sweep", token, "every 0:00:10", START, due)
-    run = RunStatus(due, attempt=1, copy="old/1", token=token, began=due)
-    assert state.begin("sweep", run, START, due + timedelta(seconds=10))
-
-    assert claim(state, "new/1", 11, due=20) is None
-    state.finish("sweep", evolve(run, outcome="succeeded"))
-    with pytest.raises(RuntimeError, match="upgrade it"):
-        state.ask_time("old/1", 0.0)
-    state.release("sweep", token)
-
-    assert claim(state, "new/1", 12, due=10) is None
-    assert token < claim(state, "new/1", 20, due=20).token
-    assert 1 == state.jobs()["sweep"].successes
-
-
-def test_an_interrupted_run_of_0_4_is_completed_by_a_newer_worker():
-    """The old record avoids nobody, and neither does the one after the success."""
-    state, due = Schedules(), START + timedelta(seconds=10)
-    token, _ = state.acquire("sweep", "old/1", 15.0, Moment(1, 5.0))
-    state.plan("sweep", token, "every 0:00:10", START, due)
-    run = RunStatus(due, attempt=1, copy="old/1", token=token, began=due)
-    state.begin("sweep", run, START, due + timedelta(seconds=10))
-
-    repeated = claim(state, "new/1", 30, due=20)
-    for _ in range(2):  # a worker sends it again if the answer is lost
-        state.complete("sweep", repeated.token, repeated.began, "")
-
-    assert (due, 2) == (repeated.due, repeated.attempt)
-    assert (1, []) == (state.jobs()["sweep"].successes, state.record("sweep").avoided)
 
 
 def events(caplog):

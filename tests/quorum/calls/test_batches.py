@@ -8,7 +8,6 @@ import sys
 import threading
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from functools import partial
 from typing import Any
 from unittest.mock import Mock
 

@@ -38,7 +38,7 @@ def main(arguments: list[str] | None = None) -> int:
         nargs="?",
         const=".",
         metavar="DIR",
-        help="write seed-N.txt and seed-N-play.html into DIR (default: here) for each seed that "
+        help="write seed-N.txt into DIR (default: here) for each seed that "
         "has a violation, and always for a single seed",
     )
     parser.add_argument(

@@ -1,28 +1,20 @@
-"""Writes a traced run to disk as text and as an animation."""
+"""Writes a traced run to disk as text."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from tests.simulation.raft.world import player
 from tests.simulation.raft.world.report import Report
 from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Step
 
 
 def write(directory: Path, report: Report) -> None:
-    """Write the trace of one seed as `seed-N.txt` and `seed-N-play.html`."""
+    """Write the trace of one seed as `seed-N.txt`."""
     (seed,) = report.digests
     name = directory / f"seed-{seed}"
-    title, subtitle = f"seed {seed}: no invariant was violated", ""
-    if report.violations:
-        found = report.violations[0]
-        title = f"seed {seed}: {found.promise}: {found.detail.partition(chr(10))[0]}"
-        subtitle = f"Replay: {found.replay}"
     lines = "".join(f"{line}\n" for line in text(report.timeline))
     name.with_suffix(".txt").write_text(lines, "utf-8")
-    film = player.page(report.timeline, title=title, subtitle=subtitle)
-    (directory / f"seed-{seed}-play.html").write_text(film, "utf-8")
 
 
 def text(records: Iterable[Record]) -> Iterator[str]:

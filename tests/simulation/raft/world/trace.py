@@ -1,7 +1,7 @@
 """Records a run, as a hash for comparing runs and optionally as a list of records.
 
-The records are in chronological order: a server's events and effects (`Step`), its resulting state
-(`Scene`), messages (`Flight`) and faults (`Note`). `pages` and `player` render them.
+The records are in chronological order: a server's events and effects (`Step`), messages (`Flight`)
+and faults (`Note`). `pages` writes them as text.
 """
 
 from __future__ import annotations
@@ -13,11 +13,10 @@ from typing import Any, TypeAlias
 
 from attrs import define, field, fields, frozen, has
 
-from quorum.core.effects import Effect, Persist, Role
+from quorum.core.effects import Effect, Role
 from quorum.core.events import Event
 from quorum.core.messages import Entries, Index, Members, Message, NodeId, Term
 from quorum.core.raft import Statistics
-from tests.simulation.raft.world import story
 
 
 @frozen
@@ -31,25 +30,6 @@ class Step:
     commit: Index
     events: tuple[str, ...]
     effects: tuple[str, ...]
-
-
-@frozen
-class Scene:
-    """A server's state after a step or a start, with its caption."""
-
-    time: float
-    node: NodeId
-    role: Role
-    term: Term
-    vote: NodeId | None
-    commit: Index
-    durable: Index
-    """Up to here its log is on its disk."""
-    first: Index
-    """The first entry that it still has."""
-    told: story.Caption
-    log: tuple[Index, tuple[tuple[Term, str], ...]] | None = None
-    """The index from which the log changed, with each entry's term and text; None if unchanged."""
 
 
 class Fate(Enum):
@@ -72,9 +52,6 @@ class Flight:
     arrival: float
     """When it arrives, or would have."""
     fate: Fate
-    kind: str = "other"
-    label: str = ""
-    """A short label for diagrams."""
 
 
 @frozen
@@ -91,7 +68,7 @@ class Note:
     """The links that carry nothing from now on; None: as before."""
 
 
-Record: TypeAlias = Step | Scene | Flight | Note
+Record: TypeAlias = Step | Flight | Note
 
 
 @define
@@ -102,7 +79,6 @@ class Trace:
     """If true, records are kept as well as hashed."""
     records: list[Record] = field(factory=list)
     _hash: Any = field(factory=sha256)
-    _before: dict[NodeId, Statistics] = field(factory=dict)
 
     def stepped(
         self,
@@ -125,38 +101,6 @@ class Trace:
                     tuple(map(brief, effects)),
                 )
             )
-            before = self._before.get(statistics.id)
-            told = story.tell(before, statistics, events, effects)
-            self._show(now, statistics, told, [e for e in effects if isinstance(e, Persist)])
-
-    def started(self, now: float, statistics: Statistics, entries: Entries) -> None:
-        """Record that a server has started with these entries on its disk."""
-        self.note(now, statistics.id, "starts")
-        if self.keep:
-            told = story.Caption(f"{statistics.id} starts, with what is on its disk.")
-            self._show(now, statistics, told, [Persist(0, 0, None, entries)])
-
-    def _show(
-        self, now: float, seen: Statistics, told: story.Caption, orders: Sequence[Persist]
-    ) -> None:
-        """Record a server's current state; `orders` may have changed its log."""
-        written = [order.entries for order in orders if order.entries is not None]
-        log = (written[-1].first, story.cells(written[-1])) if written else None
-        self._before[seen.id] = seen
-        self.records.append(
-            Scene(
-                now,
-                seen.id,
-                seen.role,
-                seen.term,
-                seen.vote,
-                seen.commit,
-                seen.durable,
-                seen.first_index,
-                told,
-                log,
-            )
-        )
 
     def sent(
         self, now: float, sender: NodeId, to: NodeId, message: Message, delay: float | None
@@ -168,9 +112,8 @@ class Trace:
         if not self.keep:
             return None
         fate = Fate.LOST if delay is None else Fate.UNDER_WAY
-        kind, label = story.label(message)
         arrival = now + (delay or 0.0)
-        flight = Flight(now, sender, to, brief(message), arrival, fate, kind, label)
+        flight = Flight(now, sender, to, brief(message), arrival, fate)
         self.records.append(flight)
         return flight
 

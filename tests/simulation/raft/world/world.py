@@ -178,7 +178,7 @@ class World:
             machine_version=node.machine.version,
         )
         self.observer.started(node.id)
-        self.trace.started(self.now, node.core.statistics(), node.disk.load().entries)
+        self.trace.note(self.now, node.id, "starts")
         self._turn_soon(node)
 
     def crash(self, node: Node, because: str) -> None:
