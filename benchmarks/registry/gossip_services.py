@@ -27,7 +27,7 @@ import trio
 import rumor
 from benchmarks.gossip.membership import loopback
 from catalog import Agent, AgentConfig, Service, TtlCheck, open_catalog
-from catalog.features.gossip_services.view import Published
+from catalog.node.gossip_services.view import Published
 from catalog.rpc.codec import dumps, loads
 
 INSTANCES = 5

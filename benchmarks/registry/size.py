@@ -14,12 +14,12 @@ from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, Subscription, TtlCheck
 from catalog.cluster.backup_file import save
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.extend import Delta
 from catalog.features.services.commands import RegisterNode, RegisterService
-from catalog.features.services.values import CheckState, Instance
+from catalog.registry.services.values import CheckState, Instance
 from catalog.store.command import Applied, Command
-from catalog.store.transactions import batches
+from catalog.registry.transactions import batches
 from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct
 from catalog.watch.requests import WatchUpdate

@@ -11,8 +11,8 @@ from attrs import asdict, field, frozen
 
 import quorum
 from catalog.api import ScopedCatalog
-from catalog.features.local.registrar import Registrar
-from catalog.features.services.checks import Status
+from catalog.node.local.registrar import Registrar
+from catalog.registry.services.checks import Status
 from catalog.node.running import RunningNode
 from catalog.statistics import NodeStatistics
 

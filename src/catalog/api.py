@@ -19,12 +19,12 @@ from uuid import uuid4
 
 from catalog.config.tls import Trust
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
-from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_session
+from catalog.client.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.kv.values import FencingToken, KeyValue
-from catalog.features.local.owner import Listing, open_registration
+from catalog.registry.keys.values import FencingToken, KeyValue
+from catalog.client.registered import Listing, open_registration
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -34,21 +34,21 @@ from catalog.features.local.requests import (
     Register,
     RegisterLocalCheck,
 )
-from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
+from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status
 from catalog.features.services.mixed import GossipNames, MixedSubscription
 from catalog.features.services.queries import Lookup, Nodes, Services, answer_of
-from catalog.features.services.subscription import Subscription
-from catalog.features.services.values import Answer, NodeView, Service
+from catalog.client.subscriptions import Subscription
+from catalog.registry.services.values import Answer, NodeView, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
-from catalog.features.sessions.values import Behaviour, SessionRecord
-from catalog.node.client import Registry, Scoped
-from catalog.node.remote import HOLD_SECONDS, connect_node
+from catalog.registry.sessions.values import Behaviour, SessionRecord
+from catalog.client.base import Registry, Scoped
+from catalog.client.remote import HOLD_SECONDS, connect_node
 from catalog.rpc.request import Consistency
 from catalog.store.command import Applied, Command, Refused
 from catalog.store.content import BaseTable
 from catalog.store.query import WAIT_SECONDS_MAX
 from catalog.store.topics import PREFIX
-from catalog.store.transactions import Transaction
+from catalog.registry.transactions import Transaction
 from catalog.store.write import Write
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.caching import cached_property
@@ -77,7 +77,7 @@ class Catalog(Registry):
 
     However the block of `registered` or of a lock ends, also if it is cancelled, its registration
     or lock is released within a few seconds. A session or lock that is lost earlier cancels its
-    block and raises `SessionLost`; see `catalog.features.kv.locks`.
+    block and raises `SessionLost`; see `catalog.client.locks`.
     """
 
     def at(self, datacenter: str) -> Catalog:

@@ -8,10 +8,9 @@
     │   └── Overloaded  there are too many requests
     ├── Indeterminate   a write was sent, and its outcome is unknown
     ├── AppliedWithoutResult    a command was applied, but its result cannot be sent
-    ├── Refused         a command or query has refused to run; it is in `catalog.store.command`
+    ├── Refused         a command or a query has refused to run, and has changed nothing
     ├── ProtocolError   data is invalid, or cannot be encoded; nothing was written
     ├── NotRegistered   a report for a service or check that is not registered with this agent
-    ├── OutOfStep       an update that does not continue the subscriber's copy
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
     ├── SessionLost     a session or lock that ended before its block
@@ -28,14 +27,15 @@ nothing was sent, and nothing changed.
 
 # ruff: noqa: PLC0414 - the aliases export the shared classes
 
+import enum
 from typing import TypeAlias
 
 from quorum.errors import AppliedWithoutResult as AppliedWithoutResult
 from quorum.errors import ConfigError as ConfigError
+from quorum.errors import Denied, QuorumError
 from quorum.errors import Indeterminate as Indeterminate
 from quorum.errors import Overloaded as Overloaded
 from quorum.errors import ProtocolError as ProtocolError
-from quorum.errors import QuorumError
 from quorum.errors import Unavailable as Unavailable
 
 CatalogError: TypeAlias = QuorumError
@@ -50,12 +50,36 @@ class NotRegistered(CatalogError, LookupError):
     """
 
 
-class OutOfStep(CatalogError):
-    """An update does not continue the subscriber's copy, because changes in between are missing.
+class Refusal(enum.StrEnum):
+    """The codes of refusals that concern no single part of a registry. Parts have further codes."""
 
-    The cache is unchanged and still answers with what it had.
-    Ask for a fresh view (subscribe from index 0) and apply that.
+    REFUSED = "refused"
+    """The method gave no other code."""
+    CONFLICT = "conflict"
+    """The modify index differs from the expected one, or an expectation of a transaction failed."""
+    ID_TAKEN = "id or name taken"
+    """Another row has this ID or name."""
+    DENIED = "permission denied"
+    """The caller's token lacks a permission for this step of a transaction."""
+    TOO_LARGE = "too large"
+    """A transaction would return more than one response can hold."""
+
+
+class Refused(Exception):
+    """A command or a query cannot be carried out. All that it has written to tables is undone.
+
+    The method raises this, and its caller gets it as a `quorum.CommandFailed` too. Read the state
+    before you retry: the same call is refused again until the cause has changed.
+
+    Args:
+        detail: the reason and what to do, for people.
+        code: the reason for programs, such as "conflict".
+
     """
+
+    def __init__(self, detail: str, code: str = Refusal.REFUSED) -> None:
+        super().__init__(detail)
+        self.detail, self.code = detail, str(code)
 
 
 class SessionLost(CatalogError):
@@ -114,12 +138,11 @@ class NoPath(Unavailable):
     """
 
 
-class PermissionDenied(CatalogError):
-    """The caller's token does not permit the request.
+PermissionDenied: TypeAlias = Denied
+"""The caller's token does not permit the call; `catalog acl explain` shows which rule decided."""
 
-    Nothing was done.
-    `catalog acl explain` shows which rule decided.
-    """
+NO_TOKEN = "ACL not found"
+"""Begins the text of `TokenNotFound`, as in Consul."""
 
 
 class TokenNotFound(PermissionDenied):

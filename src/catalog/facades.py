@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from catalog.errors import CatalogError, Indeterminate, NoServers
-from catalog.node.client import Registry
-from catalog.node.keeper import KeptRow
+from catalog.client.base import Registry
+from catalog.client.keep import KeptRow
 from catalog.node.running import RunningNode
 from catalog.watch.subscriptions import BaseSubscription
 from quorumkit.bridge.callers import C, Facade

@@ -14,7 +14,7 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
-from catalog.cluster.requests import (
+from catalog.members import (
     AgentDetails,
     AgentInfo,
     ChangeKeyring,

@@ -51,6 +51,7 @@ from quorum.net.tcp import TcpLinks as TcpLinks
 from quorum.net.tls import Tls as Tls
 from quorum.objects.commands import command as command
 from quorum.objects.commands import encode as encode
+from quorum.objects.conversion import Form as Form
 from quorum.objects.conversion import register_type as register_type
 from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.former_fields import former_fields as former_fields

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from catalog.cluster import backup_file
-from catalog.node.client import Registry
+from catalog.client.base import Registry
 
 
 async def save(registry: Registry) -> bytes:

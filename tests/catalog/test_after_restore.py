@@ -9,7 +9,7 @@ import trio
 
 from catalog import STANDARD, Indeterminate, Service, Unavailable
 from catalog.cluster import backup_file
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import RegisterService
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.store.restore import ABANDONED_SECONDS, PENDING_RESTORE, SNAPSHOT_CHUNK_BYTES

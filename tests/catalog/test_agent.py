@@ -26,7 +26,7 @@ from catalog import (
 )
 from catalog.cluster.data_directory import DataDirectory
 from catalog.extend import ChangeKind
-from catalog.features.services.reconcile import SERVERS
+from catalog.node.reconcile import SERVERS
 from quorum import Members, MemoryStorage
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")

@@ -10,9 +10,9 @@ from attrs import evolve
 
 from catalog.api import Catalog
 from catalog.errors import Indeterminate, NoLeader
-from catalog.features.local.owner import DEREGISTER_SECONDS
+from catalog.client.registered import DEREGISTER_SECONDS
 from catalog.features.local.requests import Deregister, Hold, Register
-from catalog.features.services.values import Service
+from catalog.registry.services.values import Service
 
 
 class Agent(Catalog):

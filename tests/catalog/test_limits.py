@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from catalog.features.kv.commands import PutKey
-from catalog.features.kv.values import VALUE_BYTES_MAX
-from catalog.features.services.checks import HttpCheck, TcpCheck, TtlCheck
-from catalog.features.services.values import Node, Service
+from catalog.registry.keys.values import VALUE_BYTES_MAX
+from catalog.registry.services.checks import HttpCheck, TcpCheck, TtlCheck
+from catalog.registry.services.values import Node, Service
 from catalog.limits import clip
 
 REFUSED: list[tuple[Callable[[], Any], str]] = [

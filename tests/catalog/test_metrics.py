@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import quorum.metrics
 from catalog import AgentConfig, Service, TtlCheck, connect, open_node
-from catalog.cluster.requests import Metrics
+from catalog.members import Metrics
 from catalog.features.kv import KV
 from catalog.metrics import exported
 

@@ -26,7 +26,7 @@ from catalog import (
     open_catalog,
     open_node,
 )
-from catalog.cluster.requests import Metrics, Reload
+from catalog.members import Metrics, Reload
 from catalog.extend import Answerer, Gauge, Part, Request, answers, request
 from catalog.rpc.codec import unpacked
 from catalog.testing import open_cluster

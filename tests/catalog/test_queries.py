@@ -10,7 +10,7 @@ from attrs.validators import ge
 from catalog import Command, Consistency, Feature, NoPath, Query, Table
 from catalog.extend import READ, Caller, Need, request_for
 from catalog.rpc.codec import dumps, loads, unstructure_request
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog.store.shared_runs import KEEP_SECONDS
 from catalog.testing import open_cluster
 

@@ -22,7 +22,7 @@ import quorum
 import quorum.metrics
 from catalog import AccessConfig, AgentConfig
 from catalog.features.acl import ChangeAccess, Policy, SetPolicy, SetToken, Token
-from catalog.features.local.registrar import Registrar
+from catalog.node.local.registrar import Registrar
 from quorum.batteries import Counter
 from quorum.cli.app import main
 from quorumkit.nursery import background_tasks

@@ -23,9 +23,9 @@ from catalog import (
 )
 from catalog.features.kv.commands import LOCKED, ExpectAbsent, PutKey, ReadKey
 from catalog.features.kv.queries import Get, Items
-from catalog.features.kv.values import KeyChange
+from catalog.registry.keys.values import KeyChange
 from catalog.features.local.requests import LocalChecks, Maintain, RegisterLocalCheck, Report
-from catalog.features.services.checks import AliasCheck
+from catalog.registry.services.checks import AliasCheck
 from catalog.features.services.commands import (
     RegisterCheck,
     RegisterNode,
@@ -33,10 +33,10 @@ from catalog.features.services.commands import (
     SetCheck,
 )
 from catalog.features.services.queries import Checks, GetNode, Lookup
-from catalog.features.services.values import CheckState
+from catalog.registry.services.values import CheckState
 from catalog.features.sessions.table import DestroySession, Sessions
 from catalog.store.command import Command
-from catalog.store.transactions import Batch
+from catalog.registry.transactions import Batch
 from catalog.store.write import Write
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")

@@ -6,13 +6,13 @@ import pytest
 import trio
 
 from catalog import AgentConfig, NoServers, connect_node, open_node
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.extend import Request
 from catalog.features.local.requests import Deregister
-from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
-from catalog.rpc.connections import Connections
-from catalog.rpc.errors import Unreachable
-from catalog.rpc.identity import ClusterIdentity
+from catalog.client.remote import WATCH_SECONDS, RemoteRegistry
+from catalog.port.connections import Connections
+from catalog.port.errors import Unreachable
+from catalog.port.identity import ClusterIdentity
 from examples.gpus import GPUS, WORKERS, Workers
 from tests.quorum.net.helpers import wait_until
 
@@ -86,7 +86,7 @@ async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, nursery, 
 
 async def test_followers_report_an_outage_despite_a_long_hold(nursery, monkeypatch):
     """Once its client is closed, the watch raises instead of waiting for ever."""
-    monkeypatch.setattr("catalog.node.remote.HOLD_SECONDS", 0.1)
+    monkeypatch.setattr("catalog.client.remote.HOLD_SECONDS", 0.1)
     server = trio.CancelScope()
 
     async def serve(task_status):

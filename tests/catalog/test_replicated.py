@@ -22,7 +22,7 @@ import rumor
 from benchmarks.raft.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers, RemovePeer
-from catalog.cluster.requests import ChangeKeyring, JoinGossip
+from catalog.members import ChangeKeyring, JoinGossip
 from catalog.config.autopilot import AutopilotConfig
 from quorum import health
 from quorum.batteries import Counter

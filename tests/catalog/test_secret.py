@@ -8,7 +8,7 @@ import catalog
 import quorum
 from benchmarks.raft.cluster import free_ports
 from catalog.cluster.keyring import load_keyring
-from catalog.cluster.requests import ChangeKeyring, KeyAction
+from catalog.members import ChangeKeyring, KeyAction
 from catalog.config.open_ports import agent_warnings
 from quorumkit.secret import new_secret
 from tests.quorum.net.helpers import wait_until

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from catalog.features.kv.queries import Get
-from catalog.features.kv.values import KeyValue
+from catalog.registry.keys.values import KeyValue
 from catalog.rpc import frames
 from catalog.rpc.codec import dumps
 from catalog.store.query import Reply

@@ -13,8 +13,8 @@ from catalog.cluster.operator import TransferLeadership
 from catalog.features.kv.queries import Get
 from catalog.rpc import channel as rpc_channel
 from catalog.rpc import frames
-from catalog.rpc.connections import open_connections
-from catalog.rpc.serving import Serving
+from catalog.port.connections import open_connections
+from catalog.port.serving import Serving
 from quorum.net import connection, identities, wire
 from quorum.remote import protocol, service
 from quorum.remote.core import connection as client_connection

@@ -11,7 +11,7 @@ import catalog
 import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
-from catalog.rpc.frames import Frame
+from catalog.port.frames import Frame
 from quorum import MachineFailed
 from quorum.cli.app import main
 from quorum.core.messages import Message

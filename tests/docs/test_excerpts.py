@@ -17,7 +17,7 @@ import trio
 import catalog
 import rumor
 from catalog.features import kv
-from catalog.features.acl.rules import parse_rules
+from catalog.registry.access.rules import parse_rules
 from rumor.testing import MemoryNetwork
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"

@@ -193,7 +193,7 @@ async def test_unfinished_handshakes_shut_nobody_out(
         "quorumkit.handshakes.HANDSHAKES_MAX",
         "quorum.net.client_port.CLIENTS_MAX",
         "quorum.net.tcp.CONNECTIONS_MAX",
-        "catalog.rpc.serving.CONNECTIONS_MAX",
+        "catalog.port.serving.CONNECTIONS_MAX",
     ):
         monkeypatch.setattr(limit, 4)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from catalog.errors import NoLeader
-from catalog.rpc.errors import fault_of, raised
+from catalog.port.errors import fault_of, raised
 from quorum import errors
 from quorum.calls.retry import indeterminate, unavailable
 from quorum.remote.protocol import fields_of, result_of

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from catalog import Command
 from catalog.extend import Guard
-from catalog.features.acl.authorizer import CheckedCaller
-from catalog.features.acl.control import ServerGuard
-from catalog.features.acl.permissions import Permissions
+from catalog.registry.access.authorizer import CheckedCaller
+from catalog.node.access.control import ServerGuard
+from catalog.registry.access.permissions import Permissions
 from catalog.features.acl.tables import TOKEN_TABLE
-from catalog.features.kv.values import KeyValue
-from catalog.features.local.registrations import Registration
+from catalog.registry.keys.values import KeyValue
+from catalog.node.local.registrations import Registration
 from catalog.rpc import serving
 from catalog.watch.requests import WatchBatch
 from tests.sabotage.rows import Named, broken

@@ -10,7 +10,7 @@ import trio
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
 from catalog.features.kv.queries import Get
-from catalog.node.client import Scoped
+from catalog.client.base import Scoped
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
 from catalog.store.replica import StoreReplica

@@ -9,7 +9,7 @@ from catalog.cluster import autopilot, bootstrap_task
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.bootstrap import advance
 from catalog.cluster.membership import Membership
-from catalog.rpc.identity import ClusterIdentity
+from catalog.port.identity import ClusterIdentity
 from rumor.wire.codec import Wire
 from tests.sabotage import api
 from tests.sabotage.rows import Named, Row, Verdict, broken

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from catalog.rpc.connections import Connection, SocketConnections
+from catalog.port.connections import Connection, SocketConnections
 from quorum import settings
 from quorumkit.dialler import policy
 from quorumkit.waiting_room import WaitingRoom

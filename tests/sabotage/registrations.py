@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from catalog.features.local.owners import Owners
-from catalog.features.local.registrations import LocalState
+from catalog.node.local.owners import Owners
+from catalog.node.local.registrations import LocalState
 from tests.sabotage.rows import Named, broken
 
 OWNERS = "tests/catalog/features/local/test_owners.py::test_"

@@ -21,11 +21,11 @@ from catalog.cluster import leader_task
 from catalog.cluster.leader_watch import LeaderWatch
 from catalog.features.kv.commands import Acquire, PutKey
 from catalog.features.kv.delays import LockDelays
-from catalog.features.kv.locks import LiveSession
+from catalog.client.locks import LiveSession
 from catalog.features.kv.table import KEY_TABLE, KeyTable
 from catalog.features.local import anti_entropy
-from catalog.features.local.anti_entropy import AntiEntropy
-from catalog.features.local.difference import difference
+from catalog.node.local.anti_entropy import AntiEntropy
+from catalog.node.local.difference import difference
 from catalog.features.services import reconcile
 from catalog.features.services.commands import DeregisterService
 from catalog.features.services.table import ServiceTable
@@ -217,7 +217,7 @@ def repeated_poll_accepted(patch: pytest.MonkeyPatch) -> None:
 def pushes_not_authorized(patch: pytest.MonkeyPatch) -> None:
     """A server pushes changes without checking the present permissions of their subscriber."""
     patch.setattr(
-        "catalog.features.acl.authorizer.Authorizer._push",
+        "catalog.registry.access.authorizer.Authorizer._push",
         lambda _, caller, push, found: push(caller.visible(found)),
     )
 
@@ -301,7 +301,7 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 )
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
-    patch.setattr("catalog.rpc.turns.TURNS_PER_ROUND", sys.maxsize)
+    patch.setattr("catalog.turns.TURNS_PER_ROUND", sys.maxsize)
 
 
 @broken(

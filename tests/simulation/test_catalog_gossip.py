@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.queries import Lookup
 from tests.simulation.registry.chaos import config_of, quiet, report_of
 from tests.simulation.registry.invariants import Invariants

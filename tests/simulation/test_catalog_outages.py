@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.features.acl.authorizer import CheckedCaller
+from catalog.registry.access.authorizer import CheckedCaller
 from catalog.features.gossip_services import reads
-from catalog.features.local.tokens import TokenWriter
+from catalog.node.local.tokens import TokenWriter
 from catalog.rpc.request import Consistency
 from tests.simulation.registry import outages
 

@@ -27,7 +27,7 @@ ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
 
 
 def http_check() -> object:
-    probes = import_module("catalog.features.local.probes")
+    probes = import_module("catalog.node.local.probes")
     return trio.run(probes.get, probes.HttpCheck("http://127.0.0.1/"), None)
 
 

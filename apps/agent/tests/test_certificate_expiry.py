@@ -10,7 +10,7 @@ import trustme
 
 from catalog import STANDARD, Agent
 from catalog.api import ScopedCatalog
-from catalog.cluster.requests import Metrics
+from catalog.members import Metrics
 from catalog.testing import open_cluster
 from catalog_agent.cli.config_file import Settings
 from catalog_agent.cli.interfaces import start_interfaces

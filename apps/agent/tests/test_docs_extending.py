@@ -21,8 +21,8 @@ from random import Random
 
 import trio
 from catalog import AgentConfig, Service, open_catalog
-from catalog.features.local.probes import PROBES
-from catalog.features.services.checks import UnixCheck
+from catalog.node.local.probes import PROBES
+from catalog.registry.services.checks import UnixCheck
 from catalog_agent.cli import main
 from catalog_agent.cli.config_file import CHECKS
 from catalog_agent.http.app import ROUTES

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from catalog import AccessConfig, CatalogError, PermissionDenied, ProtocolError, Service
 from catalog.cluster.operator import Peers
-from catalog.cluster.requests import JoinGossip
+from catalog.members import JoinGossip
 from catalog_agent.features.events import Events, FireEvent
 from catalog_agent.features.history.requests import History, Overview
 from catalog_agent.features.queries import ExecuteQuery, PreparedQuery, QueryService, SetQuery

@@ -18,7 +18,7 @@ from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
-from catalog.features.kv.values import KeyValue
+from catalog.registry.keys.values import KeyValue
 from catalog.store.command import Refused
 from catalog_agent.demo.processes import Child, Supervisor
 from tests.simulation.raft.world.linearizability import Operation, unexplained

@@ -12,7 +12,7 @@ from attrs import evolve
 from apps.balancer.tests.conftest import event_loop, wait_until
 from catalog import AccessConfig, AgentConfig, Catalog, Service, TcpCheck, TtlCheck, blocking
 from catalog.features.local import LocalService
-from catalog.features.local.persistence import REGISTRATIONS
+from catalog.node.local.persistence import REGISTRATIONS
 from catalog_balancer import Registered, asgi
 
 

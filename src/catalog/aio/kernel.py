@@ -35,7 +35,7 @@ from quorumkit.bridge.user_functions import Adapt
 
 if TYPE_CHECKING:
     from catalog.features.services import subscription as services
-    from catalog.features.services.values import Change, View
+    from catalog.registry.services.values import Change, View
 
 T = TypeVar("T")
 V = TypeVar("V")

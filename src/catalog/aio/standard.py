@@ -10,8 +10,8 @@ from catalog import agent, api, standard
 from catalog.aio.kernel import Member, Registry, Subscription, adapt_argument, open_subscription
 from catalog.facades import ended
 from catalog.features.kv import locks
-from catalog.features.kv.held import HeldFacade, SessionFacade
-from catalog.features.services.values import Change, View
+from catalog.client.held import HeldFacade, SessionFacade
+from catalog.registry.services.values import Change, View
 from catalog.store.changes import RowChange
 from catalog.store.content import BaseTable
 from quorumkit.bridge.callers import immediate, no_facade

@@ -16,8 +16,8 @@ from catalog.blocking.kernel import (
 )
 from catalog.facades import ended
 from catalog.features.kv import locks
-from catalog.features.kv.held import HeldFacade, SessionFacade
-from catalog.features.services.values import Change, View
+from catalog.client.held import HeldFacade, SessionFacade
+from catalog.registry.services.values import Change, View
 from catalog.store.changes import RowChange
 from catalog.store.content import BaseTable
 from quorumkit.bridge.callers import immediate, no_facade

@@ -37,12 +37,12 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
-from catalog.cluster.requests import MemberHealth, Ready
+from catalog.members import MemberHealth, Ready
 from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.log import log_event
-from catalog.rpc.connections import Connections
+from catalog.port.connections import Connections
 from catalog.rpc.request import Consistency, answers
 from quorum.errors import describe_loss
 from quorumkit.addresses import format_address

@@ -21,13 +21,13 @@ from catalog.cluster.bootstrap import BootstrapState, Pending, advance
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import AddServer, Peers
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.config import SERVERS_MAX
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
 from catalog.log import log_event
-from catalog.rpc.connections import Connections
-from catalog.rpc.network import Network
+from catalog.port.connections import Connections
+from catalog.port.network import Network
 from quorumkit.addresses import Address, format_address, parse_address
 from quorumkit.cluster_ids import succeeds
 

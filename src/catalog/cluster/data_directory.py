@@ -7,8 +7,8 @@
     ├── members.json     see `catalog.cluster.remembered`
     ├── members-wan      see `catalog.wan.pool`
     ├── node-id          see `catalog.config.node_id`
-    ├── permissions      see `catalog.features.acl.saved_tokens`
-    ├── registrations    see `catalog.features.local.persistence`
+    ├── permissions      see `catalog.node.access.saved_tokens`
+    ├── registrations    see `catalog.node.local.persistence`
     └── raft/            see `quorum.storage`
 
 The progress of the bootstrap is on the disk before others learn of it.

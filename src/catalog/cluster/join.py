@@ -11,12 +11,12 @@ import trio
 
 import rumor
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
 from catalog.log import log_event
-from catalog.rpc.connections import Connections
-from catalog.rpc.identity import OtherCluster
+from catalog.port.connections import Connections
+from catalog.port.identity import OtherCluster
 from quorumkit.outage import Outage
 from rumor.seeds import ResolveError, resolve, seed_text
 

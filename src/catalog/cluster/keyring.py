@@ -21,7 +21,7 @@ from attrs import field, frozen
 from attrs.validators import min_len
 
 import rumor
-from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport, refuse_lockout
+from catalog.members import ChangeKeyring, KeyAction, KeysReport, refuse_lockout
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import Indeterminate, StartError, Unavailable

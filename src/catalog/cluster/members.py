@@ -14,10 +14,10 @@ import trio
 
 import rumor
 from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
-from catalog.cluster.requests import MemberHealth
+from catalog.members import MemberHealth
 from catalog.errors import ProtocolError
 from catalog.log import log_event
-from catalog.rpc.identity import ClusterIdentity
+from catalog.port.identity import ClusterIdentity
 from quorumkit.addresses import Address
 from quorumkit.cluster_ids import split_id
 

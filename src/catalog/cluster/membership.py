@@ -41,14 +41,14 @@ from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import AgentMetadata
 from catalog.cluster.remembered import RememberedMembers
-from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
+from catalog.members import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
 from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import Unavailable
 from catalog.log import log_event
-from catalog.rpc.connections import Connections
+from catalog.port.connections import Connections
 from catalog.rpc.forward import LocalServer, ServerRoute
-from catalog.rpc.network import Network
+from catalog.port.network import Network
 from catalog.rpc.request import answers
 from quorumkit.addresses import format_address
 from quorumkit.cluster_ids import split_id, succeeds

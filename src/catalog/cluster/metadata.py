@@ -14,7 +14,7 @@ from typing import Self
 from attrs import field, frozen
 
 import rumor.core.messages
-from catalog.cluster.requests import Member, MemberHealth, Role
+from catalog.members import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
 from quorumkit.addresses import Address, format_address
 

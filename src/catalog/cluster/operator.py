@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.limits import check_name
-from catalog.rpc.needs import OPEN, READ, WRITE, need
+from catalog.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Consistency, Request, request
 
 

@@ -16,7 +16,7 @@ from attrs import frozen
 
 import rumor
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.requests import MemberHealth
+from catalog.members import MemberHealth
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile

@@ -14,9 +14,9 @@ import trio
 from attrs import field, frozen
 
 import rumor
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.errors import AgentFailed, CatalogError, StartError
-from catalog.rpc.connections import Connections
+from catalog.port.connections import Connections
 from quorumkit.addresses import Address, format_address
 from quorumkit.cluster_ids import succeeds
 

@@ -23,7 +23,7 @@ from catalog.config.tls import Trust
 from catalog.node.feature import Feature, requests_of
 from catalog.node.running import Reloader, RunningNode, kernel_requests
 from catalog.node.server import ServerPlan
-from catalog.rpc.network import Network
+from catalog.port.network import Network
 from catalog.store.schema import FeatureSet
 from catalog.store.store import ReplicatedStore
 from catalog.wan.pool import open_pool

@@ -11,7 +11,7 @@ from attrs import evolve
 
 import rumor
 from catalog.cluster.data_directory import open_data_directory
-from catalog.cluster.sockets import open_network
+from catalog.port.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.node_id import with_node_id
 from catalog.config.open_ports import agent_warnings

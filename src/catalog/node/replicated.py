@@ -21,14 +21,14 @@ from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.keyring import change_keys
 from catalog.cluster.membership import Membership, open_membership
-from catalog.cluster.requests import AgentInfo, ChangeKeyring, Info, KeysReport, Ready
-from catalog.cluster.sockets import open_network
+from catalog.members import AgentInfo, ChangeKeyring, Info, KeysReport, Ready
+from catalog.port.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
 from catalog.errors import AgentFailed, ConfigError
 from catalog.log import log_event
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.network import Network
+from catalog.port.network import Network
 from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks

@@ -23,13 +23,13 @@ from trio.testing import (
 import quorum
 import quorum.net
 import rumor
-from catalog.rpc.channel import FAULTS, FrameStream
-from catalog.rpc.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
-from catalog.rpc.errors import Unreachable
-from catalog.rpc.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSIONS, Hello
-from catalog.rpc.identity import ClusterIdentity
+from catalog.port.channel import FAULTS, FrameStream
+from catalog.port.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
+from catalog.port.errors import Unreachable
+from catalog.port.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSIONS, Hello
+from catalog.port.identity import ClusterIdentity
 from catalog.rpc.request import Request
-from catalog.rpc.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch, Greeting
+from catalog.port.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch, Greeting
 from quorum.net.memory import MemoryLink
 from quorumkit.addresses import Address, format_address
 from rumor.trio.memory import MemoryNetwork, MemoryPort
@@ -149,7 +149,7 @@ class _Connections(SocketConnections):
 
 
 class Transports:
-    """One node's end of the network; see `catalog.rpc.network.Network`."""
+    """One node's end of the network; see `catalog.port.network.Network`."""
 
     incoming = waiting = 0
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from attrs import frozen
 
 from catalog.cluster.metadata import KnownAgent
-from catalog.cluster.requests import MemberHealth
+from catalog.members import MemberHealth
 from catalog.cluster.wan_names import wan_name
 from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError

@@ -16,12 +16,12 @@ import rumor
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import MEMBER_HEALTH
-from catalog.cluster.requests import MemberHealth
+from catalog.members import MemberHealth
 from catalog.cluster.wan_names import split, wan_name
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import ProtocolError, Unavailable
 from catalog.log import log_event
-from catalog.rpc.network import Network
+from catalog.port.network import Network
 from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan

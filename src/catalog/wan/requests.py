@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from catalog.cluster.requests import Member
-from catalog.rpc.needs import OPEN, WRITE, need
+from catalog.members import Member
+from catalog.needs import OPEN, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
 from rumor.core.messages import Coordinate
 

@@ -18,7 +18,7 @@ from attrs import Factory, define, frozen
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.wan_names import wan_name
 from catalog.errors import Indeterminate, NoPath, NoServers, Unavailable
-from catalog.rpc.connections import Connections
+from catalog.port.connections import Connections
 from catalog.rpc.forward import Forwarder, shuffled
 from catalog.rpc.request import Request, answers
 from catalog.wan.pool import Pool

@@ -12,7 +12,7 @@ from statistics import median
 from attrs import frozen
 
 import rumor.core.messages
-from catalog.cluster.requests import Member, MemberHealth, Role
+from catalog.members import Member, MemberHealth, Role
 from catalog.wan.requests import Datacenter, WanServer
 from quorumkit.addresses import Address, format_address
 

@@ -8,7 +8,7 @@ import trio
 from catalog import Agent, NoLeader
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.operator import Health, Peers, RemovePeer, TransferLeadership
-from catalog.cluster.requests import ForceLeave
+from catalog.members import ForceLeave
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.services.queries import Nodes
 from catalog.rpc.request import Consistency

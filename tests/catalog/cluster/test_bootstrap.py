@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from catalog.cluster.bootstrap import BootstrapState, advance
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.cluster.requests import MemberHealth, Role
+from catalog.members import MemberHealth, Role
 
 
 def known(state: BootstrapState, expect: int = 3, **features: int) -> KnownAgent:

@@ -15,13 +15,13 @@ import catalog
 import rumor
 from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Unavailable
-from catalog.cluster.requests import Info
-from catalog.cluster.sockets import open_network
+from catalog.members import Info
+from catalog.port.sockets import open_network
 from catalog.config.autopilot import AutopilotConfig
 from catalog.operator import Health, JoinGossip, Peers, Ready
-from catalog.rpc.connections import open_connections
-from catalog.rpc.identity import ClusterIdentity
-from catalog.rpc.serving import Greeting
+from catalog.port.connections import open_connections
+from catalog.port.identity import ClusterIdentity
+from catalog.port.serving import Greeting
 from quorum.cli.app import main
 from quorumkit.addresses import parse_address
 
@@ -72,7 +72,7 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
 
 async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, monkeypatch):
     """It has sent its last request before there was one."""
-    monkeypatch.setattr("catalog.node.remote.WATCH_SECONDS", inf)
+    monkeypatch.setattr("catalog.client.remote.WATCH_SECONDS", inf)
     first = await agents.start("s1", server=True, bootstrap_expect=2)
     async with catalog.connect_node(first.address) as client:
         await client.members()

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from catalog import Service, Unavailable
-from catalog.cluster.requests import ChangeKeyring, KeyAction
+from catalog.members import ChangeKeyring, KeyAction
 
 pytestmark = pytest.mark.long
 

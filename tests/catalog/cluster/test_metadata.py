@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.cluster.requests import Member, MemberHealth, Role
+from catalog.members import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
-from catalog.features.services.reconcile import node_of
-from catalog.features.services.values import Node
+from catalog.node.reconcile import node_of
+from catalog.registry.services.values import Node
 
 
 @pytest.mark.parametrize(

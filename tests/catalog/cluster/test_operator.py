@@ -9,7 +9,7 @@ from catalog import Service
 from catalog.cluster.operator import TransferLeadership
 from catalog.features.kv.commands import Acquire
 from catalog.features.sessions.table import CreateSession, RenewSession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.write import Write
 
 

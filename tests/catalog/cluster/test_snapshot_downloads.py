@@ -11,7 +11,7 @@ import trio
 
 from catalog.cluster.snapshot_downloads import KEPT_SECONDS, Snapshots
 from catalog.errors import Overloaded
-from catalog.rpc.errors import OtherServer
+from catalog.port.errors import OtherServer
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import rumor
-from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction, Reload
+from catalog.members import ChangeKeyring, JoinGossip, KeyAction, Reload
 
 PATIENCE = 40.0
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()

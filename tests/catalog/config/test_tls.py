@@ -17,9 +17,9 @@ from catalog.cluster.raft_tls import ServersOnly
 from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError, StartError
-from catalog.rpc.connections import open_connections
-from catalog.rpc.errors import Unreachable
-from catalog.rpc.frames import MAGIC
+from catalog.port.connections import open_connections
+from catalog.port.errors import Unreachable
+from catalog.port.frames import MAGIC
 from catalog.wan.requests import Datacenters
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.certificates import certificate_names, start_tls

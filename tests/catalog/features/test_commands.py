@@ -10,7 +10,7 @@ import pytest
 from catalog.errors import ProtocolError
 from catalog.extend import Delta
 from catalog.features.kv.commands import DeleteKey, PutKey
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     UNKNOWN_NODE,
     DeregisterNode,
@@ -21,10 +21,10 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.queries import Services
-from catalog.features.services.values import Instance, Node, Service
+from catalog.registry.services.values import Instance, Node, Service
 from catalog.store.changes import ChangeKind
 from catalog.store.command import Applied, Command, Refusal
-from catalog.store.transactions import Batch
+from catalog.registry.transactions import Batch
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]

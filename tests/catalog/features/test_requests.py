@@ -18,7 +18,7 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
-from catalog.cluster.requests import (
+from catalog.members import (
     AgentDetails,
     AgentInfo,
     ChangeKeyring,
@@ -55,13 +55,13 @@ from catalog.features.acl.requests import (
     Verdict,
 )
 from catalog.features.acl.tables import SetToken
-from catalog.features.acl.values import AccessRole, Identity, Policy, ResolvedToken, Token
+from catalog.registry.access.values import AccessRole, Identity, Policy, ResolvedToken, Token
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
-from catalog.features.kv.values import KeyValue
+from catalog.registry.keys.values import KeyValue
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -77,7 +77,7 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.queries import (
     Checks,
     GetNode,
@@ -86,7 +86,7 @@ from catalog.features.services.queries import (
     Nodes,
     Services,
 )
-from catalog.features.services.values import (
+from catalog.registry.services.values import (
     CheckState,
     Node,
     NodeCheck,
@@ -95,9 +95,9 @@ from catalog.features.services.values import (
     View,
 )
 from catalog.features.sessions.table import GetSession, RenewSession, Sessions
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.rpc.codec import dumps, loads
-from catalog.rpc.needs import WRITE, Need
+from catalog.needs import WRITE, Need
 from catalog.rpc.request import Consistency, Request
 from catalog.store.command import Applied, Refusal
 from catalog.store.leases import RenewRow, RenewRows

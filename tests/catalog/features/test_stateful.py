@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from catalog import Feature
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.kv.commands import (
     Acquire,
     DeleteKey,
@@ -25,7 +25,7 @@ from catalog.features.kv.commands import (
 )
 from catalog.features.kv.queries import Get, Items
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
+from catalog.registry.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -38,13 +38,13 @@ from catalog.features.services.commands import (
 )
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.services.values import CheckState, Node, Service
+from catalog.registry.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
-from catalog.features.sessions.values import Behaviour, SessionRecord
+from catalog.registry.sessions.values import Behaviour, SessionRecord
 from catalog.store.command import Applied, Command
 from catalog.store.query import QueryRequest
 from catalog.store.schema import FeatureSet
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog.watch.local_copy import LocalCopy
 from quorum.core.messages import Entries

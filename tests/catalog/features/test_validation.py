@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from catalog.features.kv.commands import DeleteKey, PutKey
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import (
     DeregisterNode,
     RegisterNode,
@@ -16,7 +16,7 @@ from catalog.features.services.commands import (
     SetCheck,
 )
 from catalog.store.command import Applied, Refusal
-from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, batches
+from catalog.registry.transactions import BATCH_COMMANDS_MAX, Batch, batches
 
 
 @pytest.mark.parametrize(

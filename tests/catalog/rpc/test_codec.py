@@ -12,18 +12,18 @@ from attrs import frozen
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.requests import Role
+from catalog.members import Role
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ProtocolError
 from catalog.extend import Delta, RowChange
 from catalog.features.coordinates.table import SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.kv.commands import Acquire, DeleteKey, ExpectIndex, PutKey, ReadKey, ReadTree
-from catalog.features.kv.values import KeyValue
-from catalog.features.services.checks import Check, HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.services.checks import Check, HttpCheck, Status, TcpCheck, TtlCheck
 from catalog.features.services.commands import RegisterCheck, RegisterService, SetNodeHealth
-from catalog.features.services.values import (
+from catalog.registry.services.values import (
     CheckState,
     Instance,
     Node,
@@ -34,11 +34,11 @@ from catalog.features.services.values import (
     Weights,
 )
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import Behaviour, SessionRecord
+from catalog.registry.sessions.values import Behaviour, SessionRecord
 from catalog.rpc import codec as wire
 from catalog.store.changes import ChangeKind
 from catalog.store.command import Command, tag_of
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import encode
 from quorum.objects.unions import tags_of
 from tests.catalog.stores import SCHEMA, decode

@@ -9,16 +9,16 @@ import pytest
 import trio
 import trio.testing
 
-from catalog.cluster.requests import Members
+from catalog.members import Members
 from catalog.errors import CatalogError, NoLeader, NoServers, Overloaded, ProtocolError
 from catalog.features.kv.queries import Get, Keys
-from catalog.features.kv.values import KeyValue
+from catalog.registry.keys.values import KeyValue
 from catalog.features.services.queries import GetNode, Lookup
 from catalog.rpc import serving
 from catalog.rpc.codec import Packed, dumps, unpacked
-from catalog.rpc.connections import open_connections
-from catalog.rpc.errors import ConnectionLost, Unreachable
-from catalog.rpc.frames import (
+from catalog.port.connections import open_connections
+from catalog.port.errors import ConnectionLost, Unreachable
+from catalog.port.frames import (
     MAGIC,
     VERSIONS,
     Cancel,
@@ -30,8 +30,8 @@ from catalog.rpc.frames import (
     encode,
 )
 from catalog.rpc.request import PUSHES_MAX
-from catalog.rpc.serving import Serving
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.port.serving import Serving
+from catalog.unchecked import evolve_unchecked
 from catalog.store.query import Reply
 from catalog.watch.requests import WatchBatch, WatchMany
 from quorumkit.versions import Versions
@@ -233,7 +233,7 @@ async def test_a_broken_connection_fails_all_pending_calls(nursery):
 
 async def test_an_old_connection_is_replaced(handler, address, monkeypatch):
     """One that was idle may have been closed meanwhile."""
-    monkeypatch.setattr("catalog.rpc.connections.IDLE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr("catalog.port.connections.IDLE_SECONDS_MAX", 0.0)
     async with open_connections(cluster="c", name="b") as connections:
         await connections.call(address, Get("k"), timeout=10)
         before = dict(connections._open)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from catalog.cluster.operator import AddServer, Peers
-from catalog.cluster.requests import Info, Leave, Members, Metrics
+from catalog.members import Info, Leave, Members, Metrics
 from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Heartbeat, Register
-from catalog.features.services.values import Service
+from catalog.registry.services.values import Service
 from catalog.rpc.dispatch import Dispatcher, check_forwardable
 from catalog.rpc.request import Answerer, answers, handlers_of
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan

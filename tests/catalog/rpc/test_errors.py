@@ -14,7 +14,7 @@ from catalog.errors import (
     Overloaded,
     ProtocolError,
 )
-from catalog.rpc.errors import ConnectionLost, NotLeading, Unreachable, fault_of, raised
+from catalog.port.errors import ConnectionLost, NotLeading, Unreachable, fault_of, raised
 from quorumkit.errors import reason_of
 
 

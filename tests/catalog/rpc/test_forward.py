@@ -15,7 +15,7 @@ from catalog.cluster.operator import Peer, PeersReport
 from catalog.errors import Indeterminate, NoLeader, NoServers, Overloaded
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
-from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
+from catalog.port.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from catalog.rpc.forward import (
     Forwarder,
     ServerRoute,

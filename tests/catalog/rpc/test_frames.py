@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from catalog.errors import ProtocolError
 from catalog.features.kv.queries import Get
 from catalog.rpc.codec import dumps, loads
-from catalog.rpc.frames import (
+from catalog.port.frames import (
     CALL,
     FAILURE,
     HEADER,
@@ -25,7 +25,7 @@ from catalog.rpc.frames import (
     decode,
     encode,
 )
-from catalog.store.transactions import BATCH_COMMANDS_MAX
+from catalog.registry.transactions import BATCH_COMMANDS_MAX
 from quorumkit.versions import Versions
 from tests.catalog.stores import SCHEMA
 

@@ -7,7 +7,7 @@ from random import Random
 import trio
 
 from catalog.rpc import listener as shared_listener
-from catalog.rpc.frames import MAGIC, VERSIONS, Hello, encode
+from catalog.port.frames import MAGIC, VERSIONS, Hello, encode
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog.rpc import listener as listener_module
-from catalog.rpc.listener import open_listener
+from catalog.port.listener import open_listener
 
 MAGICS = (b"AAA1", b"BBB1")
 

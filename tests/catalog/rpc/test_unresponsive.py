@@ -12,12 +12,12 @@ import trio.testing
 
 from catalog.errors import CatalogError
 from catalog.features.kv.queries import Get
-from catalog.rpc.channel import FrameStream
+from catalog.port.channel import FrameStream
 from catalog.rpc.codec import dumps, unpacked
-from catalog.rpc.connections import Connection, open_connections
-from catalog.rpc.errors import ConnectionLost, Unreachable
+from catalog.port.connections import Connection, open_connections
+from catalog.port.errors import ConnectionLost, Unreachable
 from catalog.rpc.forward import Forwarder
-from catalog.rpc.frames import (
+from catalog.port.frames import (
     MAGIC,
     VERSIONS,
     FrameReader,
@@ -27,8 +27,8 @@ from catalog.rpc.frames import (
     Result,
     encode,
 )
-from catalog.rpc.identity import ClusterIdentity
-from catalog.rpc.serving import Calls, Greeting
+from catalog.port.identity import ClusterIdentity
+from catalog.port.serving import Calls, Greeting
 from catalog.store.query import Reply
 
 LARGE = bytes(600_000)
@@ -108,7 +108,7 @@ async def answer_all(stream: trio.SocketStream) -> None:
 
 async def test_another_agent_is_dialled_while_the_first_one_hangs(nursery, monkeypatch):
     """The request does not wait until the attempt at the hanging one has failed."""
-    monkeypatch.setattr("catalog.rpc.connections.DIAL_SECONDS_MAX", 1000.0)
+    monkeypatch.setattr("catalog.port.connections.DIAL_SECONDS_MAX", 1000.0)
     hanging, healthy = [(await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] for _ in range(2)]
     nursery.start_soon(trio.serve_listeners, answer_all, [healthy])
     addresses = [one.socket.getsockname()[:2] for one in (hanging, healthy)]

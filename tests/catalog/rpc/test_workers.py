@@ -7,7 +7,7 @@ from random import Random
 import pytest
 import trio
 
-from catalog.rpc.frames import Frame, Ping
+from catalog.port.frames import Frame, Ping
 from catalog.rpc.workers import SPARE_TASKS_MAX, Workers
 
 

@@ -16,12 +16,12 @@ from catalog.features.kv import values as keys
 from catalog.features.kv.commands import PutKey
 from catalog.features.services import checks
 from catalog.features.services import values as services
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import RegisterNode, RegisterService, SetCheck
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.features.sessions import values as sessions
 from catalog.store.command import Refusal
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import encode
 from tests.catalog.stores import OPERATIONS, Registry
 from tests.simulation.registry.extremes import Extremes

@@ -6,7 +6,7 @@ from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.store.write import encode
 from quorum import Entries
 from tests.catalog.stores import Registry

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from catalog.errors import ProtocolError
 from catalog.features.kv.commands import LOCK_DELAYED, Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.queries import Get, Keys
-from catalog.features.services.checks import TtlCheck
+from catalog.registry.services.checks import TtlCheck
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup, Nodes, Services
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store import restore as restoring
 from catalog.store.command import Refusal
 from catalog.store.machine import machine_of

@@ -6,7 +6,7 @@ import pytest
 
 from catalog import Node, ProtocolError, Service, Status, TtlCheck
 from catalog.features.coordinates.table import SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
 from catalog.features.services import CheckState
 from catalog.features.services.commands import (
@@ -16,7 +16,7 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.sessions.table import CreateSession, DestroySession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.snapshot import parts_by_table
 from catalog.store.store import ReplicatedStore
 from tests.catalog.stores import FEATURES, Registry, write

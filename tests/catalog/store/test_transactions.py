@@ -10,7 +10,7 @@ import pytest
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.coordinates.table import SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
     NOT_HOLDER,
@@ -24,7 +24,7 @@ from catalog.features.kv.commands import (
     ReadKey,
     ReadTree,
 )
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import (
     UNKNOWN_CHECK,
     UNKNOWN_NODE,
@@ -38,11 +38,11 @@ from catalog.features.services.commands import (
     RegisterService,
     SetNodeHealth,
 )
-from catalog.features.services.values import CheckState, Node, Service
+from catalog.registry.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.command import Applied, Command, Refusal
-from catalog.store.transactions import Transaction
+from catalog.registry.transactions import Transaction
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]

@@ -9,9 +9,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from catalog.features.kv.commands import DeleteKey, PutKey
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import RegisterNode, RegisterService, SetNodeHealth
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.store.command import Applied
 from catalog.store.topics import Topic
 from tests.catalog.stores import Registry

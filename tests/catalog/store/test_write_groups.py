@@ -28,7 +28,7 @@ from catalog import (
 from catalog.extend import READ, WRITE, Need
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.rpc.codec import Encoded
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import OPEN_SESSION, Write
 from catalog.store.write_groups import (
     GROUP_SECONDS_MAX,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.cluster.requests import MemberHealth, Role
+from catalog.members import MemberHealth, Role
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.view import WanMember
 

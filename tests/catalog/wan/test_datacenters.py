@@ -12,11 +12,11 @@ import trio
 
 import rumor
 from catalog import Agent, AgentConfig, NoPath, Service, StartError, Unavailable, View, connect
-from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction
+from catalog.members import ChangeKeyring, JoinGossip, KeyAction
 from catalog.errors import NoServers
 from catalog.extend import MemberHealth
-from catalog.features.services.reconcile import SERVERS
-from catalog.rpc.connections import open_connections
+from catalog.node.reconcile import SERVERS
+from catalog.port.connections import open_connections
 from catalog.wan.pool import WAN_MEMBERS
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from rumor.snapshot import MAGIC, Snapshot, pack, read

@@ -10,14 +10,14 @@ import trio
 from attrs import define, field
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.cluster.requests import MemberHealth, Role
+from catalog.members import MemberHealth, Role
 from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Register
-from catalog.features.services.values import Service
+from catalog.registry.services.values import Service
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.errors import ConnectionLost, Unreachable
+from catalog.port.errors import ConnectionLost, Unreachable
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenters
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute

@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 from catalog import AgentConfig, Command, Feature, PermissionDenied, Store, Table, aio, blocking
 from catalog.extend import ChangeKind, RowChange
 from catalog.rpc.codec import dumps, loads
-from catalog.rpc.needs import READ, Caller, Need
+from catalog.needs import READ, Caller, Need
 from catalog.store import changes
 from catalog.store.store import ReplicatedStore
 from catalog.store.write import encode

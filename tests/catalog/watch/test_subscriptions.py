@@ -14,8 +14,8 @@ from catalog.errors import NoPath, NoServers
 from catalog.extend import RowChange
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.kv.values import KeyChange, KeyValue
-from catalog.features.services.values import Change, Instance, Node, Service, View
+from catalog.registry.keys.values import KeyChange, KeyValue
+from catalog.registry.services.values import Change, Instance, Node, Service, View
 from catalog.store.changes import ChangeKind
 from catalog.watch import subscriptions
 from catalog.watch.feed import Delta

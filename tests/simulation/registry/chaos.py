@@ -35,7 +35,7 @@ from catalog import Subscription
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import DeregisterCheck, DeregisterService
 from quorum.config import Tuning
 from quorumkit.addresses import format_address

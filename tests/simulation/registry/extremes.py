@@ -17,7 +17,7 @@ import attrs
 
 from catalog.rpc.codec import Encoded
 from catalog.store.command import Command
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog.store.write_groups import GROUP_WRITES_MAX, Writes
 from quorum.machine.session_requests import command_request

@@ -23,7 +23,7 @@ from attrs import evolve, frozen
 import catalog
 from catalog import AgentConfig, CatalogError
 from catalog.cluster.operator import RemovePeer
-from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
+from catalog.members import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken
 from catalog.features.local.requests import Hold

@@ -32,9 +32,9 @@ from math import inf
 from attrs import define, field, frozen
 
 from catalog.features.kv.commands import PutKey
-from catalog.features.kv.values import KeyValue
-from catalog.features.services.values import Instance, Service, View
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.services.values import Instance, Service, View
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.command import Applied
 from catalog.store.store import ReplicatedStore
 from quorum.core.messages import Entries

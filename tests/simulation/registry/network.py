@@ -22,11 +22,11 @@ import trio
 from attrs import define, field
 
 from catalog.rpc import connections
-from catalog.rpc.connections import DIAL_SECONDS_MAX
-from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
+from catalog.port.connections import DIAL_SECONDS_MAX
+from catalog.port.errors import ConnectionLost, Unreachable, fault_of, raised
 from catalog.rpc.request import Push, Request, Streaming
-from catalog.rpc.serving import Dispatch
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.port.serving import Dispatch
+from catalog.unchecked import evolve_unchecked
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot
@@ -314,7 +314,7 @@ class Connections(connections.Connections):
     async def fetch(
         self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
     ) -> Any:
-        """See `catalog.rpc.connections.Connections.fetch`."""
+        """See `catalog.port.connections.Connections.fetch`."""
 
         async def answer(machine: Machine, push: Push | None = None) -> Any:
             handler = machine.handlers.get(address)

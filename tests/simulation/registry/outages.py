@@ -25,7 +25,7 @@ from attrs import evolve
 from catalog import AccessConfig, AgentConfig, Catalog, CatalogError, Service, Status, TtlCheck
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
-from catalog.features.acl.values import Policy, Token
+from catalog.registry.access.values import Policy, Token
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

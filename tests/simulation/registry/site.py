@@ -26,13 +26,13 @@ from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
 from catalog.features.local import local
-from catalog.features.local.anti_entropy import AntiEntropy
-from catalog.features.local.registrar import Registrar
+from catalog.node.local.anti_entropy import AntiEntropy
+from catalog.node.local.registrar import Registrar
 from catalog.features.services import SERVICES
-from catalog.features.services.reconciler import Reconciler
+from catalog.node.reconciler import Reconciler
 from catalog.node.compose import compose
 from catalog.rpc.request import Request
-from catalog.rpc.serving import Dispatch
+from catalog.port.serving import Dispatch
 from catalog.standard import standard_with
 from catalog.store.command import Applied
 from catalog.store.replica import StoreReplica
@@ -147,7 +147,7 @@ class SimulatedDataDirectory(DataDirectory):
 
 
 class Sockets:
-    """The transports of an agent at one address; see `catalog.rpc.network`."""
+    """The transports of an agent at one address; see `catalog.port.network`."""
 
     incoming = waiting = 0
 

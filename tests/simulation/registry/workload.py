@@ -23,11 +23,11 @@ from catalog.api import ScopedCatalog
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.kv.queries import Get
 from catalog.features.kv.subscription import KeySubscription
-from catalog.features.kv.values import KeyValue
-from catalog.features.services.checks import TtlCheck
-from catalog.features.services.values import Change, Service, View
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.services.checks import TtlCheck
+from catalog.registry.services.values import Change, Service, View
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.rpc.request import Consistency
 from catalog.store.command import Refused
 from catalog.store.write import Write

@@ -20,7 +20,7 @@ import trio
 from catalog.cluster import backup_file
 from catalog.cluster.backup_file import MARK, Saved, split_head
 from catalog.errors import ProtocolError
-from catalog.node.client import Registry
+from catalog.client.base import Registry
 from catalog.store.snapshot import parts_by_table
 
 GZIP_MARK: Final = b"\x1f\x8b"

@@ -12,7 +12,7 @@ import trio
 
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
-from catalog.features.acl.values import AccessRole, Identity, Policy, Token
+from catalog.registry.access.values import AccessRole, Identity, Policy, Token
 from catalog_agent.cli import main
 from catalog_agent.cli.connection import TOKEN_VARIABLE
 

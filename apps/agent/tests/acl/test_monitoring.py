@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from catalog.features.kv.commands import Acquire
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import RegisterNode, RegisterService
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.write import Write
 from catalog_agent.features.history.requests import (
     History,

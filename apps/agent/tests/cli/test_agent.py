@@ -16,7 +16,7 @@ import trio
 
 from benchmarks.raft.cluster import free_ports
 from catalog import Agent, AgentConfig, Service, Status, TtlCheck
-from catalog.features.services.reconcile import SERVERS
+from catalog.node.reconcile import SERVERS
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
 

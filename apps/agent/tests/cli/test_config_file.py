@@ -13,8 +13,8 @@ from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.features.local import LocalChecks
-from catalog.features.services.checks import HttpCheck, TtlCheck
-from catalog.features.services.values import Service
+from catalog.registry.services.checks import HttpCheck, TtlCheck
+from catalog.registry.services.values import Service
 from catalog_agent.cli.config_file import Settings, load_settings, parse_settings
 from catalog_agent.dns.settings import DnsSettings
 

@@ -12,8 +12,8 @@ import trio
 
 from benchmarks.raft.cluster import free_ports
 from catalog import connect
-from catalog.cluster.requests import Leave, Reload
-from catalog.features.services.reconcile import SERVERS
+from catalog.members import Leave, Reload
+from catalog.node.reconcile import SERVERS
 from quorumkit.secret import new_secret
 from tests.catalog.config.test_reload import PATIENCE
 

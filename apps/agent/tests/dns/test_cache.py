@@ -21,9 +21,9 @@ from catalog.cluster.backup_file import save
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeleteToken, SetToken
-from catalog.features.acl.values import Identity, Token
+from catalog.registry.access.values import Identity, Token
 from catalog.features.services.commands import DeregisterService, RegisterNode, RegisterService
-from catalog.features.services.values import Node
+from catalog.registry.services.values import Node
 from catalog.testing import open_cluster
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import Query

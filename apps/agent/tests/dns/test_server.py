@@ -18,9 +18,9 @@ from dns.rdatatype import RdataType
 import catalog_agent.dns.server
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import RegisterNode
-from catalog.features.services.values import Node, Service, Weights
+from catalog.registry.services.values import Node, Service, Weights
 from catalog.store.write import Write
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.settings import DnsSettings

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.features.services.checks import Status
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.services.checks import Status
+from catalog.registry.sessions.values import SessionRecord
 from catalog.node.feature import requests_of
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.request import Answerer

@@ -6,7 +6,7 @@ import pytest
 
 from catalog.features.kv.commands import PutKey
 from catalog.features.services.commands import RegisterNode
-from catalog.features.services.values import Node
+from catalog.registry.services.values import Node
 from catalog_agent.features.history.timeline import TIMELINE
 from catalog_agent.features.queries.requests import GetQuery
 from catalog_agent.features.queries.table import DeleteQuery, SetQuery

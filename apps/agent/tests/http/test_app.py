@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from catalog import AgentConfig
-from catalog.cluster.requests import MemberHealth
+from catalog.members import MemberHealth
 from catalog.errors import ConfigError
 from catalog.rpc.request import Request
 from catalog_agent.http.app import ROUTES, build_app

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from catalog.features.services.queries import GetNode
-from catalog.features.services.reconcile import SERVERS
+from catalog.node.reconcile import SERVERS
 
 CATALOG_SERVICE = {
     "ID",

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import trio
 
-from catalog.features.services.checks import Status, TtlCheck
-from catalog.features.services.values import Service, ServiceAddress
+from catalog.registry.services.checks import Status, TtlCheck
+from catalog.registry.services.values import Service, ServiceAddress
 
 STALE = {"stale": "", "wait": "120000ms"}
 QUERY_META = {

@@ -11,8 +11,8 @@ from catalog import Service, Status, TtlCheck
 from catalog.features.kv.commands import Acquire
 from catalog.features.services.commands import SetCheck
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import SessionRecord
-from catalog.store.transactions import Batch
+from catalog.registry.sessions.values import SessionRecord
+from catalog.registry.transactions import Batch
 from catalog.store.write import Write
 from catalog_agent.cli import main
 from catalog_agent.cli.monitoring import fitted, screen

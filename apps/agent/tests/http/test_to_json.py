@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from catalog.features.kv.values import KeyValue
-from catalog.features.services.checks import HttpCheck, Status
-from catalog.features.services.values import (
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.services.checks import HttpCheck, Status
+from catalog.registry.services.values import (
     CheckState,
     Instance,
     Node,
@@ -17,7 +17,7 @@ from catalog.features.services.values import (
     ServiceAddress,
     Weights,
 )
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http import to_json
 

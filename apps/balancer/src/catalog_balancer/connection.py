@@ -18,7 +18,7 @@ import sniffio
 import trio
 
 import catalog
-from catalog.rpc.identity import ClusterIdentity
+from catalog.port.identity import ClusterIdentity
 from catalog_balancer.log import log_event
 from quorumkit.addresses import address_list, parse_address
 from quorumkit.backoff import pauses

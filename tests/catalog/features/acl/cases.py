@@ -20,7 +20,7 @@ from catalog.cluster.operator import (
     RemovePeer,
     TransferLeadership,
 )
-from catalog.cluster.requests import (
+from catalog.members import (
     ChangeKeyring,
     ForceLeave,
     Info,
@@ -50,7 +50,7 @@ from catalog.features.acl.requests import (
 from catalog.features.acl.tables import DeleteRole
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.kv.commands import (
     Acquire,
     DeleteKey,
@@ -106,7 +106,7 @@ from catalog.features.sessions.table import (
     RenewSession,
     Sessions,
 )
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.store.leases import RenewRow, RenewRows

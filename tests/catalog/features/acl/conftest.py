@@ -13,7 +13,7 @@ from catalog import Agent, AgentConfig, open_catalog
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import AccessTables, SetPolicy, SetToken
-from catalog.features.acl.values import Policy, Token
+from catalog.registry.access.values import Policy, Token
 from quorum import Config
 
 ROOT = "root"

@@ -4,7 +4,7 @@ import trio
 
 from catalog import AccessConfig
 from catalog.features.acl import AgentToken, SetAgentToken
-from catalog.features.acl.agent_tokens import AgentTokens
+from catalog.node.access.agent_tokens import AgentTokens
 
 PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS
 

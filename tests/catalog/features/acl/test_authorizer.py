@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from catalog import connect
-from catalog.cluster.requests import ChangeKeyring, Members
+from catalog.members import ChangeKeyring, Members
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, ProtocolError, TokenNotFound
 from catalog.extend import Access
@@ -23,17 +23,17 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.tables import DeleteToken, SetToken
-from catalog.features.acl.values import Token
+from catalog.registry.access.values import Token
 from catalog.features.kv.commands import DeleteKey, PutKey, ReadKey
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.local.requests import Deregister, LocalServices, Register
 from catalog.features.services.queries import Lookup, Nodes, Services
-from catalog.features.services.values import Service
+from catalog.registry.services.values import Service
 from catalog.features.sessions.table import CreateSession, DestroySession, Sessions
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.command import Refusal
 from catalog.store.snapshot_requests import OpenSnapshot
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.watch.requests import Watch
 

@@ -7,8 +7,8 @@ import trio
 
 from catalog import HttpCheck, Service
 from catalog.features.local.requests import LocalChecks, LocalService, LocalServices
-from catalog.features.services.checks import ScriptCheck
-from catalog.features.services.credentials import public_check, public_url
+from catalog.registry.services.checks import ScriptCheck
+from catalog.registry.services.credentials import public_check, public_url
 from catalog.features.services.queries import Lookup
 from tests.catalog.features.acl.conftest import ROOT
 

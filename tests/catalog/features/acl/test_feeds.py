@@ -12,7 +12,7 @@ from attrs import evolve
 from catalog import STANDARD, AccessConfig, PermissionDenied
 from catalog.extend import Write
 from catalog.features.acl import ChangeAccess, Policy, SetPolicy, SetToken, Token
-from catalog.features.acl.rules import NAMED
+from catalog.registry.access.rules import NAMED
 from catalog.testing import open_cluster
 from catalog.watch.requests import Watch
 from tests.catalog.features.acl.cases import DATA, STEPS

@@ -13,7 +13,7 @@ from catalog import STANDARD, AccessConfig, PermissionDenied, Service
 from catalog.api import ScopedCatalog
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeletePolicy, DeleteToken, SetPolicy, SetToken
-from catalog.features.acl.values import Policy, Token
+from catalog.registry.access.values import Policy, Token
 from catalog.features.kv.queries import Get
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.queries import Lookup

@@ -27,15 +27,15 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
-from catalog.features.acl.values import AccessRole, Identity, Policy, Token
+from catalog.registry.access.values import AccessRole, Identity, Policy, Token
 from catalog.features.kv.queries import Items
-from catalog.features.local.registrar import Registrar
+from catalog.node.local.registrar import Registrar
 from catalog.features.local.requests import Hold, LocalChecks, LocalServices
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.queries import GetNode
 from catalog.features.sessions.table import Sessions
 from catalog.store.query import Reply
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.store.write_groups import Writes
 from catalog.watch.requests import WatchMany

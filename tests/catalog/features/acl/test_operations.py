@@ -14,8 +14,8 @@ from attrs import evolve
 import rumor
 from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
 from catalog.cluster.operator import Health
-from catalog.cluster.requests import InspectAgent
-from catalog.features.acl.audit import open_audit
+from catalog.members import InspectAgent
+from catalog.registry.access.audit import open_audit
 from catalog.features.acl.requests import (
     AgentToken,
     Bootstrap,
@@ -26,7 +26,7 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.server import AccessServer
 from catalog.features.acl.tables import DeletePolicy, SetPolicy, SetToken
-from catalog.features.acl.values import Policy, Token
+from catalog.registry.access.values import Policy, Token
 from catalog.features.kv.queries import Get
 from catalog.features.services.queries import GetNode
 from catalog.rpc.request import Consistency
@@ -192,7 +192,7 @@ def test_the_audit_log_is_rotated_and_reports_a_failure_once(acl, tmp_path, capl
 def test_replicas_do_not_parse_a_policy(monkeypatch):
     """One with another version of the parser would get another state."""
     command = SetPolicy(Policy(str(uuid4()), "p", 'operator = "read"'))
-    monkeypatch.delattr("catalog.features.acl.values.parse_rules")
+    monkeypatch.delattr("catalog.registry.access.values.parse_rules")
     assert command.policy.rules
     assert command == decode(encode(command))
 

@@ -15,14 +15,14 @@ from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, T
 from catalog.api import ScopedCatalog
 from catalog.errors import TokenNotFound, Unavailable
 from catalog.features.acl import resolver, server
-from catalog.features.acl.control import AccessControl
+from catalog.node.access.control import AccessControl
 from catalog.features.acl.requests import AgentToken, ChangeAccess, ResolveToken, SetAgentToken
 from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
-from catalog.features.acl.values import Policy, Token
-from catalog.features.local.registrar import Registrar
-from catalog.features.local.registrations import LocalState
+from catalog.registry.access.values import Policy, Token
+from catalog.node.local.registrar import Registrar
+from catalog.node.local.registrations import LocalState
 from catalog.features.local.requests import Deregister, Hold, LocalServices, Register
-from catalog.features.local.tokens import TokenWriter
+from catalog.node.local.tokens import TokenWriter
 from catalog.store.replica import StoreReplica
 from catalog.testing import open_cluster
 

@@ -12,7 +12,7 @@ import pytest
 
 from catalog import PermissionDenied
 from catalog.extend import Write
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -24,8 +24,8 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.queries import GetNode
-from catalog.features.services.values import CheckState, Node, Service
-from catalog.store.transactions import Transaction
+from catalog.registry.services.values import CheckState, Node, Service
+from catalog.registry.transactions import Transaction
 
 RULES = {"node": {"vault": {"policy": "write"}}, "service": {"mine": {"policy": "write"}}}
 OWN_CHECK = Service("mine", checks=[TtlCheck(10, id="UP")])

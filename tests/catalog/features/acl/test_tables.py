@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 from attrs import evolve
 
-from catalog.features.acl.rules import RulesError
+from catalog.registry.access.rules import RulesError
 from catalog.features.acl.tables import (
     IS_BUILT_IN,
     TOKEN_TABLE,
@@ -21,7 +21,7 @@ from catalog.features.acl.tables import (
     SetRole,
     SetToken,
 )
-from catalog.features.acl.values import (
+from catalog.registry.access.values import (
     ANONYMOUS,
     BUILT_IN,
     MANAGEMENT,

@@ -8,7 +8,7 @@ import pytest
 
 from catalog import Node
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.features.services.commands import DeregisterNode, RegisterNode
 from catalog.features.services.queries import Nodes
 from tests.catalog.stores import undone, write

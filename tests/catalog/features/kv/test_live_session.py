@@ -11,16 +11,16 @@ import trio
 from attrs import evolve
 
 from catalog import api
-from catalog.cluster.requests import AgentInfo, Info, Role
+from catalog.members import AgentInfo, Info, Role
 from catalog.errors import Indeterminate, NoLeader, SessionLost
 from catalog.features.kv.commands import DeleteKey, PutKey
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import RegisterCheck, RegisterNode, SetNodeHealth
-from catalog.features.services.values import CheckState, Node
+from catalog.registry.services.values import CheckState, Node
 from catalog.features.sessions.table import DestroySession, RenewSession
 from catalog.store.command import Refused
 from catalog.store.query import QueryRequest, Reply
-from catalog.store.transactions import Batch
+from catalog.registry.transactions import Batch
 from catalog.store.write import Write
 from tests.catalog.stores import Registry
 

@@ -15,8 +15,8 @@ from catalog.features.kv.commands import (
     PutKey,
     Release,
 )
-from catalog.features.kv.values import FencingToken
-from catalog.features.services.checks import Status
+from catalog.registry.keys.values import FencingToken
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import (
     UNKNOWN_CHECK,
     UNKNOWN_NODE,
@@ -27,14 +27,14 @@ from catalog.features.services.commands import (
     SetCheck,
     SetNodeHealth,
 )
-from catalog.features.services.values import CheckState, Node
+from catalog.registry.services.values import CheckState, Node
 from catalog.features.sessions.table import (
     CHECK_CRITICAL,
     UNKNOWN_SESSION,
     CreateSession,
     DestroySession,
 )
-from catalog.features.sessions.values import Behaviour, SessionRecord
+from catalog.registry.sessions.values import Behaviour, SessionRecord
 from catalog.store.command import Applied, Refusal
 from tests.catalog.stores import Registry
 

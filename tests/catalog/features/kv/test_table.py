@@ -12,10 +12,10 @@ from catalog import Node
 from catalog.extend import ChangeKind, RowChange
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
 from catalog.features.kv.table import KEY_TABLE, TOMBSTONE_MS, TOMBSTONES_MAX, KeyTable, Tombstone
-from catalog.features.kv.values import KeyValue
+from catalog.registry.keys.values import KeyValue
 from catalog.features.services.commands import RegisterNode
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.command import Command, Refusal
 from catalog.store.topics import KEY, PREFIX
 from tests.catalog.stores import Registry, commit, registry_of, tables_of, undone, write

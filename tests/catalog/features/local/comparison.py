@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from catalog.features.local import difference as anti_entropy
-from catalog.features.local.registrations import LocalState
-from catalog.features.services.values import NodeView
+from catalog.node.local.registrations import LocalState
+from catalog.registry.services.values import NodeView
 from catalog.store.command import Command
 
 __all__ = ["difference"]

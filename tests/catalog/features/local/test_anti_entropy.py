@@ -13,8 +13,8 @@ from attrs import evolve
 
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, Indeterminate, NoLeader, NotRegistered, ProtocolError
-from catalog.features.local.anti_entropy import AntiEntropy
-from catalog.features.local.persistence import open_registration_files
+from catalog.node.local.anti_entropy import AntiEntropy
+from catalog.node.local.persistence import open_registration_files
 from catalog.features.local.requests import (
     Deregister,
     Drain,
@@ -25,12 +25,12 @@ from catalog.features.local.requests import (
     Register,
     RegisterLocalCheck,
 )
-from catalog.features.services.checks import HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.registry.services.checks import HttpCheck, Status, TcpCheck, TtlCheck
 from catalog.features.services.commands import DeregisterNode, DeregisterService, RegisterService
 from catalog.features.services.queries import GetNode
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.limits import META_VALUE_CHARS_MAX
-from catalog.rpc.identity import ClusterIdentity
+from catalog.port.identity import ClusterIdentity
 from catalog.store.query import Reply
 from catalog.store.write import Write, encode
 from tests.catalog.stores import Registry
@@ -483,7 +483,7 @@ async def test_an_old_result_does_not_count(catalog, tmp_path, autojump_clock, m
     await anti_entropy.heartbeat(Heartbeat("web"))
     await run_for(anti_entropy, 1)
     now = time()
-    monkeypatch.setattr("catalog.features.local.persistence.time", lambda: now + 700)
+    monkeypatch.setattr("catalog.node.local.persistence.time", lambda: now + 700)
 
     assert [Status.CRITICAL] == [
         one.status for one in agent_on(catalog, tmp_path).local.states.values()

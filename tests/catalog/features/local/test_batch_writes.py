@@ -9,7 +9,7 @@ import pytest
 from catalog import Applied, Refused
 from catalog.extend import Refusal
 from catalog.features.kv.commands import ReadKey
-from catalog.features.local.batch_writes import write_batches
+from catalog.node.local.batch_writes import write_batches
 
 TOO_NEW = Applied(0, Refusal.TOO_NEW, "it is new in this release")
 

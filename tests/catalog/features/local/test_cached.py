@@ -11,7 +11,7 @@ from catalog.errors import NoServers
 from catalog.features.local.cached import IDLE_SECONDS, LookupCache
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup
-from catalog.features.services.values import Node, Service, View
+from catalog.registry.services.values import Node, Service, View
 from tests.catalog.replicas import LocalReplica
 
 WEB = Service("web", tags=["a"])

@@ -12,8 +12,8 @@ from attrs import evolve
 
 from catalog import HttpCheck, Node, Service, Status, TcpCheck
 from catalog.errors import NoLeader
-from catalog.features.local.anti_entropy import AntiEntropy
-from catalog.features.local.checks import CheckRunner
+from catalog.node.local.anti_entropy import AntiEntropy
+from catalog.node.local.checks import CheckRunner
 from catalog.features.local.requests import Deregister, Register, RegisterLocalCheck
 
 ANSWERS = {

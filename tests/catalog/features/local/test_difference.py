@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import pytest
 
-from catalog.cluster.requests import Role
-from catalog.features.local.difference import difference as compare
-from catalog.features.local.difference import stored_after
-from catalog.features.local.registrations import LocalState
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.members import Role
+from catalog.node.local.difference import difference as compare
+from catalog.node.local.difference import stored_after
+from catalog.node.local.registrations import LocalState
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterService,
@@ -18,7 +18,7 @@ from catalog.features.services.commands import (
     RegisterService,
     SetCheck,
 )
-from catalog.features.services.values import CheckState, Node, Service
+from catalog.registry.services.values import CheckState, Node, Service
 from catalog.store.command import Applied
 from tests.catalog.features.local.comparison import difference
 from tests.catalog.stores import Registry

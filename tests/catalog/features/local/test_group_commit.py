@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from catalog.features.local.group_commit import GroupCommit
+from catalog.node.local.group_commit import GroupCommit
 
 WRITE_SECONDS = 0.008
 

@@ -10,7 +10,7 @@ import trio
 import catalog
 from catalog import Service, Status, TtlCheck
 from catalog.features.local import anti_entropy, owners
-from catalog.features.local.owner import HOLD_PAUSE_SECONDS
+from catalog.client.registered import HOLD_PAUSE_SECONDS
 from catalog.features.local.requests import Deregister, Drain, Hold, Maintain, Register
 from quorumkit.simulation.scheduling import without_threads
 

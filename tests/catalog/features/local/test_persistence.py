@@ -6,13 +6,13 @@ import pytest
 
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
-from catalog.features.local.persistence import (
+from catalog.node.local.persistence import (
     SavedCheck,
     SavedRegistrations,
     open_registration_files,
 )
-from catalog.features.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
-from catalog.features.services.values import Service, Weights
+from catalog.registry.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
+from catalog.registry.services.values import Service, Weights
 
 SAVED = SavedRegistrations(
     "n",

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.requests import Role
+from catalog.members import Role
 from catalog.errors import NotRegistered
-from catalog.features.local.registrations import LocalState
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.node.local.registrations import LocalState
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     DeregisterService,
     RegisterNode,
@@ -20,10 +20,10 @@ from catalog.features.services.commands import (
     SetCheck,
     SetNodeHealth,
 )
-from catalog.features.services.reconcile import ALIVE
-from catalog.features.services.values import Node, Service
+from catalog.node.reconcile import ALIVE
+from catalog.registry.services.values import Node, Service
 from catalog.store.command import Applied
-from catalog.store.transactions import Batch, batches
+from catalog.registry.transactions import Batch, batches
 from catalog.store.write import encode
 from quorum.core.messages import Entries
 from tests.catalog.features.local.comparison import difference

@@ -10,8 +10,8 @@ import rumor
 from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.features.local import local
-from catalog.features.local.persistence import REGISTRATIONS
-from catalog.features.local.registrar import Registrar
+from catalog.node.local.persistence import REGISTRATIONS
+from catalog.node.local.registrar import Registrar
 from catalog.testing import open_cluster
 from tests.catalog.backups import restore, save
 

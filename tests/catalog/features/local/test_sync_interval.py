@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from catalog.features.local.sync_interval import SyncInterval, spread
+from catalog.node.local.sync_interval import SyncInterval, spread
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import RegisterNode, RegisterService, SetNodeHealth
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.store.command import Refusal
 from tests.catalog.stores import Registry, tables_of, undone, write
 

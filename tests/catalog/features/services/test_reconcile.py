@@ -10,8 +10,8 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.requests import MemberHealth, Role
-from catalog.features.services.checks import Status
+from catalog.members import MemberHealth, Role
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import (
     DeregisterNode,
     DeregisterService,
@@ -19,10 +19,10 @@ from catalog.features.services.commands import (
     RegisterService,
     SetNodeHealth,
 )
-from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
-from catalog.features.services.values import Node, NodeView, Service
+from catalog.node.reconcile import ALIVE, FAILED, MemberView, reconcile
+from catalog.registry.services.values import Node, NodeView, Service
 from catalog.store.command import Applied, Command
-from catalog.store.transactions import batches
+from catalog.registry.transactions import batches
 from catalog.store.write import encode
 from quorum.core.messages import Entries
 from tests.catalog.stores import Registry

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from catalog.extend import MemberHealth
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import (
     DeregisterNode,
     DeregisterService,
@@ -13,8 +13,8 @@ from catalog.features.services.commands import (
     RegisterService,
     SetNodeHealth,
 )
-from catalog.features.services.reconcile import MemberView, reconcile
-from catalog.features.services.values import Node, Service
+from catalog.node.reconcile import MemberView, reconcile
+from catalog.registry.services.values import Node, Service
 from tests.catalog.stores import Registry, tables_of, undone, write
 
 

@@ -8,7 +8,7 @@ import pytest
 from attrs import frozen
 
 from catalog.extend import RowChange
-from catalog.features.services.checks import Status, TtlCheck
+from catalog.registry.services.checks import Status, TtlCheck
 from catalog.features.services.commands import (
     CHECK_TAKEN,
     UNKNOWN_CHECK,
@@ -32,7 +32,7 @@ from catalog.features.services.table import (
     SERVICE_TABLE,
     ServiceTable,
 )
-from catalog.features.services.values import (
+from catalog.registry.services.values import (
     CheckState,
     Instance,
     Node,

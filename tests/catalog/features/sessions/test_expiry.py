@@ -6,7 +6,7 @@ import trio
 
 from catalog import STANDARD
 from catalog.features.sessions.table import CreateSession, Sessions
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.testing import open_cluster
 
 

@@ -12,7 +12,7 @@ from catalog.features.services.commands import (
     SetCheck,
 )
 from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from tests.catalog.stores import Registry, tables_of, undone, write
 
 WEB = Service("web", checks=[TtlCheck(5, id="web", status=Status.PASSING)])

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from catalog.features.gossip_services.view import Published
-from catalog.features.services.checks import TtlCheck
-from catalog.features.services.values import CheckState, Service
+from catalog.node.gossip_services.view import Published
+from catalog.registry.services.checks import TtlCheck
+from catalog.registry.services.values import CheckState, Service
 from catalog.rpc.codec import dumps
 from rumor.core import records as rules
 from rumor.core.events import PublishRequested

@@ -21,7 +21,7 @@ from typing import Self
 from attrs import define, evolve
 
 import rumor
-from catalog.cluster.requests import JoinGossip
+from catalog.members import JoinGossip
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError
 from catalog.node.compose import CLUSTER

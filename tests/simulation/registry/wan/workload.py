@@ -13,7 +13,7 @@ from catalog import Feature
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.store.write import Write
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation

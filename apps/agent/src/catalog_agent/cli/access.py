@@ -37,7 +37,7 @@ from catalog.features.acl.tables import (
     SetRole,
     SetToken,
 )
-from catalog.features.acl.values import (
+from catalog.registry.access.values import (
     ANONYMOUS,
     AccessRole,
     Identity,
@@ -45,7 +45,7 @@ from catalog.features.acl.values import (
     ResolvedToken,
     Token,
 )
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Input, Name, Names, duration

@@ -23,8 +23,8 @@ from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.features.gossip_services import BYTES_DEFAULT, gossip_services
 from catalog.features.local import SYNC_SECONDS, local
-from catalog.features.services.checks import Check, Status
-from catalog.features.services.values import Service, ServiceAddress, Weights
+from catalog.registry.services.checks import Check, Status
+from catalog.registry.services.values import Service, ServiceAddress, Weights
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.http.settings import HttpSettings
 

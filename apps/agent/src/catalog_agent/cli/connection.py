@@ -19,7 +19,7 @@ from attrs import evolve, frozen
 from cyclopts import Parameter
 
 import catalog
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.config import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name

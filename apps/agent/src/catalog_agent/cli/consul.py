@@ -19,13 +19,13 @@ from catalog import Applied, Command, Transaction
 from catalog.extend import QueryRequest, Request, Write
 from catalog.features.acl.requests import ChangeAccess, Policies, Roles, Tokens
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
-from catalog.features.acl.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
+from catalog.registry.access.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
 from catalog.features.services.queries import GetNode
-from catalog.features.services.values import NodeView
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.registry.services.values import NodeView
+from catalog.unchecked import evolve_unchecked
 from catalog_agent.exit_status import USAGE, Failure, sentence
 from catalog_agent.features.queries.requests import GetQuery
 from catalog_agent.features.queries.table import SetQuery

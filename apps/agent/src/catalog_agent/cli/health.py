@@ -9,7 +9,7 @@ import trio
 
 import catalog
 from catalog.cluster.operator import Health, HealthReport, ServerHealth
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.config import SERVERS_MAX
 from catalog.extend import Role
 from catalog_agent.cli.connection import ANYWHERE, Anywhere

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from catalog.cluster.requests import ForceLeave, JoinGossip, Leave, Metrics, Reload
+from catalog.members import ForceLeave, JoinGossip, Leave, Metrics, Reload
 from catalog.wan.requests import ForceLeaveWan, JoinWan
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.parameters import Seeds

@@ -18,14 +18,14 @@ from attrs import Factory, define
 from cyclopts import Parameter
 
 import catalog
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.errors import AccessDisabled
 from catalog.extend import Refusal
 from catalog.features.acl.requests import Policies, ResolveToken, Roles, Tokens
-from catalog.features.acl.values import BUILT_IN
+from catalog.registry.access.values import BUILT_IN
 from catalog.features.kv.queries import Keys
 from catalog.features.services.queries import Nodes
-from catalog.features.services.values import NodeView
+from catalog.registry.services.values import NodeView
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.consul import Consul, Item, open_consul
 from catalog_agent.cli.output import Table

@@ -15,7 +15,7 @@ from catalog import Command
 from catalog.extend import Write
 from catalog.features.kv.commands import Acquire, PutKey, Release
 from catalog.features.kv.queries import Keys
-from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
+from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json

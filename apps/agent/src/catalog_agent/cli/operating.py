@@ -13,7 +13,7 @@ from cyclopts import App, Parameter
 
 import catalog
 from catalog.cluster.operator import GetAutopilotConfig, Peers, RemovePeer, TransferLeadership
-from catalog.cluster.requests import ChangeKeyring, KeyAction
+from catalog.members import ChangeKeyring, KeyAction
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog_agent.cli.config_file import change_rules
 from catalog_agent.cli.connection import ANYWHERE, Anywhere

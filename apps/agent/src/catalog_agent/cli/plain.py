@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from catalog.cluster.requests import Member
-from catalog.features.kv.values import KeyChange, KeyValue
-from catalog.features.services.values import Change, CheckState, Instance, NodeCheck, NodeView
-from catalog.features.sessions.values import SessionRecord
+from catalog.members import Member
+from catalog.registry.keys.values import KeyChange, KeyValue
+from catalog.registry.services.values import Change, CheckState, Instance, NodeCheck, NodeView
+from catalog.registry.sessions.values import SessionRecord
 from catalog_agent.features.events.requests import Event
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from math import isfinite
 
-from catalog.cluster.requests import Info, MemberHealth
+from catalog.members import Info, MemberHealth
 from catalog.features.coordinates.table import Coordinates
-from catalog.features.coordinates.values import Coordinate
-from catalog.features.services.checks import Status, worst
-from catalog.features.services.values import CheckState, Instance, NodeView
+from catalog.registry.coordinates import Coordinate
+from catalog.registry.services.checks import Status, worst
+from catalog.registry.services.values import CheckState, Instance, NodeView
 from catalog.wan.requests import Datacenters
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local

@@ -9,8 +9,8 @@ from cyclopts import App
 
 import catalog
 from catalog.features.local.requests import LocalChecks
-from catalog.features.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
-from catalog.features.services.values import Service
+from catalog.registry.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
+from catalog.registry.services.values import Service
 from catalog_agent.cli.config_file import load_services
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table

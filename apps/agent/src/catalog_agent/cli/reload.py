@@ -10,7 +10,7 @@ from attrs import evolve
 
 import catalog
 from catalog.errors import CatalogError, NotRegistered
-from catalog.features.acl.control import AccessControl
+from catalog.node.access.control import AccessControl
 from catalog_agent.cli.config_file import RELOADED, Settings
 from quorumkit.errors import reason_of
 

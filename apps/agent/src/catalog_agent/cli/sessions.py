@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from cyclopts import App
 
-from catalog.cluster.requests import Info
+from catalog.members import Info
 from catalog.features.sessions.table import GetSession, RenewSession
-from catalog.features.sessions.values import Behaviour, SessionRecord
+from catalog.registry.sessions.values import Behaviour, SessionRecord
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table

@@ -13,9 +13,9 @@ from attrs import evolve, frozen
 
 import catalog
 from catalog.extend import QueryRequest
-from catalog.features.kv.values import KeyChange
+from catalog.registry.keys.values import KeyChange
 from catalog.features.services.queries import Checks, Nodes, Services
-from catalog.features.services.values import View
+from catalog.registry.services.values import View
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text

@@ -9,7 +9,7 @@ import trio
 from attrs import define, field
 
 import catalog
-from catalog.cluster.requests import AgentInfo, Info
+from catalog.members import AgentInfo, Info
 from catalog_agent.demo.processes import Child, ChildDied, Supervisor
 from catalog_agent.demo.scene import Scene, ServerState
 from catalog_agent.demo.site import Site, free_address

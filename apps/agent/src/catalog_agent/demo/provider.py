@@ -21,8 +21,8 @@ import trio
 
 import catalog
 from catalog.config.addresses import parse_address
-from catalog.features.services.checks import HttpCheck
-from catalog.features.services.values import Service
+from catalog.registry.services.checks import HttpCheck
+from catalog.registry.services.values import Service
 from quorumkit.addresses import Address, format_address
 
 BODY_BYTES_MAX = 4 << 20

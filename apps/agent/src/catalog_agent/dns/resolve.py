@@ -20,15 +20,15 @@ from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
 from catalog import Catalog, Consistency, Unavailable
-from catalog.cluster.requests import MemberHealth, Members, Role
-from catalog.features.services.checks import Status
+from catalog.members import MemberHealth, Members, Role
+from catalog.registry.services.checks import Status
 from catalog.features.services.queries import (
     GetNode,
     Lookup,
     Nodes,
     answer_of,
 )
-from catalog.features.services.values import GOSSIP, Instance, NodeView
+from catalog.registry.services.values import GOSSIP, Instance, NodeView
 from catalog.wan.requests import Datacenters
 from catalog_agent.dns.names import (
     AddressName,

@@ -7,10 +7,10 @@ from typing import TypeVar
 
 from catalog import Agent, Catalog, RunningNode
 from catalog.api import ScopedCatalog
-from catalog.features.acl.control import AccessControl
-from catalog.node.client import Scoped
+from catalog.node.access.control import AccessControl
+from catalog.client.base import Scoped
 from catalog.rpc.request import Request
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from catalog import Catalog, CatalogError
-from catalog.cluster.requests import Members, Role
+from catalog.members import Members, Role
 from catalog.features.services.queries import GossipServices
 
 GRACE_SECONDS: Final = 0.1

@@ -12,7 +12,7 @@ import trio
 
 from catalog.features.acl.requests import Policies, Roles
 from catalog.features.acl.tables import DeletePolicy, DeleteRole, SetPolicy, SetRole
-from catalog.features.acl.values import AccessRole, Policy
+from catalog.registry.access.values import AccessRole, Policy
 from catalog_agent.http.acl_json import (
     TEMPLATES,
     identities_of,

@@ -29,7 +29,7 @@ from catalog.features.acl.tables import (
     DeleteToken,
     SetToken,
 )
-from catalog.features.acl.values import EVERYWHERE, ResolvedToken, Token
+from catalog.registry.access.values import EVERYWHERE, ResolvedToken, Token
 from catalog_agent.http.acl_json import (
     identities_of,
     links_of,

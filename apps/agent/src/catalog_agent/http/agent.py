@@ -11,7 +11,7 @@ import trio
 from attrs import evolve
 
 from catalog.errors import NotRegistered
-from catalog.features.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from catalog.node.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -24,8 +24,8 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.services.checks import Status
-from catalog.features.services.values import Service
+from catalog.registry.services.checks import Status
+from catalog.registry.services.values import Service
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from catalog.cluster.requests import (
+from catalog.members import (
     AgentInfo,
     ForceLeave,
     Info,

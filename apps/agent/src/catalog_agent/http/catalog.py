@@ -18,7 +18,7 @@ from catalog.features.services.commands import (
     RegisterService,
 )
 from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
-from catalog.features.services.values import Instance, NodeView
+from catalog.registry.services.values import Instance, NodeView
 from catalog.wan.requests import Datacenters
 from catalog_agent.http import field_names
 from catalog_agent.http.bodies import Fields, read_fields

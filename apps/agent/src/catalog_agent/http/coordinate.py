@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.features.coordinates.values import Coordinate
+from catalog.registry.coordinates import Coordinate
 from catalog.wan.requests import Datacenters, WanServer
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest

@@ -14,7 +14,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
-from catalog.features.services.checks import (
+from catalog.registry.services.checks import (
     AliasCheck,
     Check,
     GrpcCheck,
@@ -25,7 +25,7 @@ from catalog.features.services.checks import (
     TtlCheck,
     UdpCheck,
 )
-from catalog.features.services.values import (
+from catalog.registry.services.values import (
     RAFT,
     CheckState,
     Node,

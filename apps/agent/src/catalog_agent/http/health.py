@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.queries import Checks, GetNode
 from catalog_agent.http.catalog import lookup, with_tags
 from catalog_agent.http.endpoint import HttpRequest

@@ -11,7 +11,7 @@ import binascii
 from contextlib import suppress
 from typing import Any
 
-from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
+from catalog.members import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import NoPath
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest

@@ -17,7 +17,7 @@ from catalog.features.kv.commands import (
     Release,
 )
 from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
-from catalog.features.kv.values import VALUE_BYTES_MAX
+from catalog.registry.keys.values import VALUE_BYTES_MAX
 from catalog.features.sessions.table import UNKNOWN_SESSION
 from catalog.store.command import Refused
 from catalog_agent.http.bodies import read_bytes

@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from catalog.cluster.requests import InspectAgent
+from catalog.members import InspectAgent
 from catalog.errors import CatalogError
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError

@@ -6,9 +6,9 @@ from typing import Final
 
 import trio
 
-from catalog.features.services.checks import SEVERITY
+from catalog.registry.services.checks import SEVERITY
 from catalog.features.services.queries import Lookup, Nodes
-from catalog.features.services.values import Instance
+from catalog.registry.services.values import Instance
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog_agent.features.history.requests import History, InstancesAt, LockHolders, Overview
 from catalog_agent.features.history.values import HistoryKind

@@ -17,7 +17,7 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
-from catalog.cluster.requests import InspectCluster
+from catalog.members import InspectCluster
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.extend import Refusal

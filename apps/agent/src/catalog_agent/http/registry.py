@@ -16,7 +16,7 @@ from catalog import Applied, Command, Consistency, Reply
 from catalog.extend import QueryRequest, Write
 from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog.store.command import Refused
 from catalog_agent.features.queries.requests import ExecuteQuery
 from catalog_agent.filters import Fields, parse_filter

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import trio
 
-from catalog.cluster.requests import Info
-from catalog.features.kv.locks import SETTLE_SECONDS
+from catalog.members import Info
+from catalog.client.locks import SETTLE_SECONDS
 from catalog.features.services.commands import UNKNOWN_NODE
 from catalog.features.sessions.table import (
     CreateSession,
@@ -17,7 +17,7 @@ from catalog.features.sessions.table import (
     RenewSession,
     Sessions,
 )
-from catalog.features.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, SessionRecord
+from catalog.registry.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, SessionRecord
 from catalog.store.command import Refused
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_fields

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from catalog import Consistency
 from catalog.cluster.operator import Peer, Peers
-from catalog.cluster.requests import Ready
+from catalog.members import Ready
 from catalog.errors import CatalogError, NoPath
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response

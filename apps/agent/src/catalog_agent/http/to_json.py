@@ -16,10 +16,10 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Final
 
-from catalog.features.coordinates.values import Coordinate
-from catalog.features.kv.values import KeyValue
-from catalog.features.services.checks import Check, Probe
-from catalog.features.services.values import (
+from catalog.registry.coordinates import Coordinate
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.services.checks import Check, Probe
+from catalog.registry.services.values import (
     RAFT,
     CheckState,
     Instance,
@@ -28,7 +28,7 @@ from catalog.features.services.values import (
     NodeView,
     Service,
 )
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog_agent.features.queries.values import PreparedQuery
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http.durations import format_duration, nanoseconds

@@ -27,7 +27,7 @@ from catalog.features.kv.commands import (
     ReadTree,
     Release,
 )
-from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
+from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -40,9 +40,9 @@ from catalog.features.services.commands import (
     RegisterService,
 )
 from catalog.features.services.queries import Nodes
-from catalog.features.services.values import Instance, NodeCheck
+from catalog.registry.services.values import Instance, NodeCheck
 from catalog.features.sessions.table import DestroySession
-from catalog.store.transactions import BATCH_COMMANDS_MAX
+from catalog.registry.transactions import BATCH_COMMANDS_MAX
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_list
 from catalog_agent.http.endpoint import HttpRequest

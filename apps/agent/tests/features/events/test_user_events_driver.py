@@ -12,7 +12,7 @@ from catalog import Service
 from catalog.features.coordinates import COORDINATES
 from catalog.features.coordinates.batches import CoordinateBatches
 from catalog.features.coordinates.table import Coordinates
-from catalog.features.coordinates.updates import CoordinateUpdates
+from catalog.node.coordinates import CoordinateUpdates
 from catalog_agent.features.events.requests import EVENTS_MAX, Events, FireEvent
 
 PATIENCE = 40.0

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from catalog.features.kv.commands import Acquire, PutKey
-from catalog.features.services.checks import HttpCheck, Status, TtlCheck
+from catalog.registry.services.checks import HttpCheck, Status, TtlCheck
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterService,
@@ -16,10 +16,10 @@ from catalog.features.services.commands import (
     SetCheck,
     SetNodeHealth,
 )
-from catalog.features.services.values import Node, Service
+from catalog.registry.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession
-from catalog.features.sessions.values import SessionRecord
-from catalog.store.transactions import Batch, Transaction
+from catalog.registry.sessions.values import SessionRecord
+from catalog.registry.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog_agent.features.history import timeline
 from catalog_agent.features.history.timeline import TIMELINE, RecordAgent, RecordLeader

@@ -9,9 +9,9 @@ import pytest
 import trio
 from attrs import define, field
 
-from catalog.cluster.requests import Member, MemberHealth, Role
+from catalog.members import Member, MemberHealth, Role
 from catalog.errors import NoPath
-from catalog.features.services.values import Instance, Node, Service
+from catalog.registry.services.values import Instance, Node, Service
 from catalog.rpc.request import Consistency, Request
 from catalog.store.query import Reply
 from catalog.wan.requests import Datacenter, Datacenters, WanServer

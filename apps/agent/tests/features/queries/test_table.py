@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from catalog.features.coordinates.table import SetCoordinates
-from catalog.features.coordinates.values import Coordinate
-from catalog.features.services.checks import Status
+from catalog.registry.coordinates import Coordinate
+from catalog.registry.services.checks import Status
 from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup
-from catalog.features.services.values import CheckState, Node, Service
+from catalog.registry.services.values import CheckState, Node, Service
 from catalog.store.command import Applied, Command, Refusal
 from catalog_agent.features.queries.requests import ExecuteQuery, ExplainQuery, Queries, RunQuery
 from catalog_agent.features.queries.table import DeleteQuery, SetQuery

@@ -26,7 +26,7 @@ from catalog.extend import (
     request,
 )
 from catalog.limits import check_index, check_interval, check_name, check_text, seconds
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog.store.query import WAIT_SECONDS_MAX
 from catalog_agent.patterns import check_pattern
 

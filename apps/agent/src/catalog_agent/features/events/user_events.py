@@ -14,8 +14,8 @@ from attrs import Factory, define
 import rumor
 from catalog import Overloaded, ProtocolError, Unavailable
 from catalog.extend import Part, answers
-from catalog.features.local.registrar import Registrar
-from catalog.features.services.values import Service
+from catalog.node.local.registrar import Registrar
+from catalog.registry.services.values import Service
 from catalog_agent.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
 from catalog_agent.patterns import Pattern
 from rumor.core.messages import UserEvent

@@ -10,9 +10,9 @@ from attrs import define, evolve
 
 from catalog import RunningNode
 from catalog.extend import Guard, Handler, KnownAgents, Part, Request
-from catalog.features.gossip_services.replication import GossipReplication
-from catalog.features.gossip_services.view import EVERYTHING, GossipView
-from catalog.features.services.checks import worst
+from catalog.node.gossip_services.replication import GossipReplication
+from catalog.node.gossip_services.view import EVERYTHING, GossipView
+from catalog.registry.services.checks import worst
 from catalog.rpc.codec import unpacked
 from catalog_agent.features.history.overview import failing_first, member_problems, summarize
 from catalog_agent.features.history.problems import certificate_problems

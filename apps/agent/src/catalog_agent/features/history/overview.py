@@ -13,9 +13,9 @@ from attrs import evolve
 
 from catalog.extend import READ, MemberHealth, Need, Part, answers
 from catalog.features.coordinates.table import COORDINATE_TABLE
-from catalog.features.services.checks import SEVERITY, Status, worst
+from catalog.registry.services.checks import SEVERITY, Status, worst
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
-from catalog.features.services.values import Instance, NodeView
+from catalog.registry.services.values import Instance, NodeView
 from catalog_agent.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
 from catalog_agent.features.history.requests import (
     NodeSummary,

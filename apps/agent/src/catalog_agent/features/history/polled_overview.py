@@ -11,7 +11,7 @@ import trio
 from catalog import Catalog, Consistency, Instance, ProtocolError, Status
 from catalog.cluster.operator import Peers
 from catalog.extend import MemberHealth
-from catalog.features.services.checks import worst
+from catalog.registry.services.checks import worst
 from catalog.features.services.queries import Nodes
 from catalog_agent.features.history.overview import failing_first, member_problems, summarize
 from catalog_agent.features.history.requests import (

@@ -18,7 +18,7 @@ from attrs import define
 import rumor
 from catalog import CatalogError
 from catalog.extend import Ask, Part
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog_agent.features.history.requests import AGENT_PROBLEMS_MAX, ReportAgent
 from catalog_agent.features.history.values import Problem
 

@@ -14,9 +14,9 @@ from attrs.validators import ge, max_len
 
 from catalog import Consistency
 from catalog.extend import FILTERED, WRITE, Answerer, QueryRequest, Request, need, request
-from catalog.features.services.checks import Status
+from catalog.registry.services.checks import Status
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.limits import check_interval, check_name, check_optional_name, seconds
 from catalog_agent.features.history.timeline import TIMELINE
 from catalog_agent.features.history.values import (

@@ -11,7 +11,7 @@ from catalog.extend import Part, answers
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.table import SESSION_TABLE
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog_agent.features.history.requests import LockHolder, LockHolders, ReportAgent
 from catalog_agent.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
 

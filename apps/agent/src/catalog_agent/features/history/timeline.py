@@ -19,12 +19,12 @@ from attrs import frozen
 from catalog import Command
 from catalog.extend import BaseTable, Content
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.registry.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.services.values import Instance, NodeView
+from catalog.registry.services.values import Instance, NodeView
 from catalog.features.sessions.table import GRACE_FACTOR, SESSION_TABLE
-from catalog.features.sessions.values import SessionRecord
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.registry.sessions.values import SessionRecord
+from catalog.unchecked import evolve_unchecked
 from catalog.store.leases import ExpireRow
 from catalog_agent.features.history.causes import describe_instance, describe_node
 from catalog_agent.features.history.values import (

@@ -11,8 +11,8 @@ from typing import Final, TypeAlias
 
 from attrs import field, frozen
 
-from catalog.features.services.checks import Status
-from catalog.features.services.values import Instance
+from catalog.registry.services.checks import Status
+from catalog.registry.services.values import Instance
 from catalog.limits import check_name, check_optional_name, check_text
 
 TEXT_CHARS_MAX: Final = 300

@@ -19,11 +19,11 @@ import trio
 from attrs import evolve
 
 from catalog import CatalogError, Reply
-from catalog.cluster.requests import MemberHealth
+from catalog.members import MemberHealth
 from catalog.errors import NoPath
 from catalog.extend import HIDDEN, Ask, Handler, Part, Request, answers
 from catalog.rpc.codec import unpacked
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog.wan.requests import Datacenter, Datacenters
 from catalog_agent.features.queries.requests import ExecuteQuery, RunQuery
 from catalog_agent.features.queries.table import QUERY_TABLE

@@ -13,7 +13,7 @@ from catalog.extend import FILTERED, READ, Need, QueryRequest, request
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.services.queries import arranged
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.services.values import Instance
+from catalog.registry.services.values import Instance
 from catalog.limits import check_name, check_optional_name, check_text
 from catalog_agent.features.queries.table import QUERY_TABLE, chosen, resolve
 from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService

@@ -16,11 +16,11 @@ from attrs.validators import instance_of
 
 from catalog import Command, Refuse, Table
 from catalog.extend import READ, WRITE, Need, Refusal
-from catalog.features.services.checks import Status, worst
+from catalog.registry.services.checks import Status, worst
 from catalog.features.services.table import has_meta
-from catalog.features.services.values import Instance
+from catalog.registry.services.values import Instance
 from catalog.features.sessions.table import SESSION_TABLE, require_session
-from catalog.features.sessions.values import SessionRecord
+from catalog.registry.sessions.values import SessionRecord
 from catalog.limits import check_name
 from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from catalog_agent.patterns import Pattern

@@ -17,8 +17,8 @@ from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
 from catalog.extend import HIDDEN, WRITE, Caller, Need
-from catalog.features.services.limits import check_tags
-from catalog.features.services.values import Instance
+from catalog.registry.services.limits import check_tags
+from catalog.registry.services.values import Instance
 from catalog.limits import (
     check_name,
     check_names,
@@ -29,7 +29,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.rpc.unchecked import evolve_unchecked
+from catalog.unchecked import evolve_unchecked
 from catalog_agent.patterns import check_pattern
 
 

@@ -1,0 +1,1 @@
+"""What runs in the program that uses a registry: subscriptions, locks and registered services."""

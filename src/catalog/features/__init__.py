@@ -1,1 +1,0 @@
-"""The features of the standard registry. Each is written with the kernel's public API."""

@@ -1,0 +1,1 @@
+"""Access control for what an agent answers by itself, without the servers."""

@@ -1,0 +1,1 @@
+"""The one port of an agent, which gossip, Raft and the calls of its own methods share."""

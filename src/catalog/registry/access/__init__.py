@@ -1,0 +1,1 @@
+"""Tokens, policies and roles, and the permissions that they give."""

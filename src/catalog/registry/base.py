@@ -1,0 +1,42 @@
+"""The base class of all registries: it has the tokens, and checks each caller by them."""
+
+from __future__ import annotations
+
+from functools import reduce
+
+from attrs import Factory, define
+
+import quorum
+from catalog.errors import PermissionDenied
+from catalog.needs import MANAGE, needs_of
+from catalog.registry.access.part import Tokens
+from catalog.registry.indexes import Indexes
+from catalog.registry.settings import Settings
+from catalog.unchecked import validate
+from quorum.batteries import Table
+
+
+@define
+class BaseRegistry(quorum.Guarded):
+    """A registry without services or keys. Derive from it, and add the parts that you want.
+
+    A method of the class, or of one of its parts, declares with `needs` who may call it.
+    """
+
+    tokens: Tokens = Factory(Tokens)
+    indexes: Indexes = Factory(Indexes)
+    settings: Settings = Factory(Settings)
+
+    def _allows(self, call: quorum.Call) -> bool:
+        owner = reduce(getattr, call.path, self)
+        if call.is_command and isinstance(owner, Table):
+            raise PermissionDenied("only the commands of a registry may write to its tables")
+        try:
+            validate(call.arguments)
+        except (TypeError, ValueError) as error:
+            raise PermissionDenied(f"an argument is invalid: {error}") from None
+        self.tokens._check(call, lambda: needs_of(call.method, owner, call.arguments))  # noqa: SLF001 - hidden from clients
+        return True
+
+    def _is_operator(self, caller: str) -> bool:
+        return self.tokens._permissions_of(caller).may(MANAGE)  # noqa: SLF001 - hidden from clients

@@ -1,0 +1,1 @@
+"""The key-value store, whose keys sessions can hold as locks."""

@@ -1,0 +1,82 @@
+"""Keys with their values.
+
+A session can hold a key as a lock. Locks are advisory: any client can write or delete a held key.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import Attribute, frozen
+
+from catalog.limits import integer_range
+from catalog.needs import Caller
+
+KEY_CHARS_MAX = 1024
+VALUE_BYTES_MAX = 512 * 1024
+"""Size of a key's value; as in Consul."""
+check_flags = integer_range(0, 2**64 - 1, "an unsigned 64-bit int")
+
+
+def check_key(_self: object, _attribute: Attribute[Any], value: object) -> None:
+    """Refuse empty or too long keys."""
+    if not isinstance(value, str):
+        raise TypeError(f"a key must be a str, not {value!r}")
+    if not 0 < len(value) <= KEY_CHARS_MAX:
+        raise ValueError(f"a key has 1 to {KEY_CHARS_MAX} characters, not {len(value)}")
+
+
+def check_value(_self: object, _attribute: Attribute[Any], value: object) -> None:
+    """Refuse values that are too large, or not bytes."""
+    if not isinstance(value, bytes):
+        raise TypeError(f"a value must be bytes, not {type(value).__name__}")
+    if len(value) > VALUE_BYTES_MAX:
+        raise ValueError(
+            f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}; store it elsewhere, "
+            f"and write its address to the key"
+        )
+
+
+@frozen
+class FencingToken:
+    """Proof of a lock. The protected resource refuses a lower `lock_index` than it has seen."""
+
+    key: str
+    lock_index: int
+    """Increases with each new holder, also if the key was deleted in between."""
+    session: str
+
+
+@frozen
+class KeyValue:
+    """A key with its value and its holder."""
+
+    key: str
+    value: bytes
+    flags: int = 0
+    """A number for the application's own use."""
+    create_index: int = 0
+    modify_index: int = 0
+    lock_index: int = 0
+    """Counts the acquisitions of the key."""
+    session: str = ""
+    """The session that holds the key; empty if none does."""
+
+    @property
+    def token(self) -> FencingToken:
+        """The fencing token of the present holder."""
+        return FencingToken(self.key, self.lock_index, self.session)
+
+    def visible_to(self, caller: Caller) -> KeyValue | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("key", self.key) else None
+
+
+@frozen
+class KeyChange:
+    """A key was written or deleted."""
+
+    index: int
+    key: str
+    entry: KeyValue | None
+    """The key as it is now; `None` if it was deleted."""

@@ -1,0 +1,1 @@
+"""Nodes, their services and their checks."""
