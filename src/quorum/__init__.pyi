@@ -57,6 +57,7 @@ from quorum.objects.expiring import Expiring as Expiring
 from quorum.objects.former_fields import former_fields as former_fields
 from quorum.objects.guarded import Call as Call
 from quorum.objects.guarded import Guarded as Guarded
+from quorum.objects.guarded import attachment as attachment
 from quorum.objects.guarded import caller_of as caller_of
 from quorum.objects.guarded import current_call as current_call
 from quorum.objects.migrations import migration as migration
@@ -75,3 +76,4 @@ from quorum.storage.journal_storage import JournalStorage as JournalStorage
 from quorum.storage.memory_storage import MemoryStorage as MemoryStorage
 from quorum.trio.server import Server as Server
 from quorum.trio.server import open_server as open_server
+from quorum.config import Tuning as Tuning

@@ -60,6 +60,7 @@ class Query:
     """Encodes the result for a client. Without it, the caller gets a copy."""
     caller: str = ""
     """See `Call.caller`."""
+    host: str = ""
 
     @property
     def code(self) -> object:
@@ -72,7 +73,7 @@ class Query:
             part = part_of(state, self.path)
             if not isinstance(state, Guarded):
                 return self.function(part, *self.args, **self.kwargs)
-            call = Call(self.caller, self.path, self.function, self.kwargs, state)
+            call = Call(self.caller, self.path, self.function, self.kwargs, state, host=self.host)
             check_call(call)
             return run_as(call, self.function, part, *self.args, **self.kwargs)
         except Exception as error:

@@ -44,6 +44,8 @@ class Call:
     is_command: bool = False
     at: Moment = NOW
     """The moment of a command, while it is applied."""
+    host: str = ""
+    """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""
 
 
 class Guarded(ABC):
@@ -66,6 +68,10 @@ class Guarded(ABC):
     def _is_operator(self, caller: str) -> bool:  # noqa: ARG002 - a default
         """Return whether this caller may read all data and manage the servers."""
         return False
+
+    def _allows_operator(self, caller: str, host: str) -> bool:  # noqa: ARG002 - a default
+        """Decide about a request that only operators may make. Override this to log them."""
+        return self._is_operator(caller)
 
 
 def caller_of(token: str) -> str:
@@ -90,6 +96,14 @@ def current_call() -> Call:
     return call
 
 
+ATTACHMENT: Final[ContextVar[Any]] = ContextVar("attachment", default=None)
+
+
+def attachment() -> Any:
+    """Return the value of `Replica.attach` in a check or a query, and None in a command."""
+    return ATTACHMENT.get()
+
+
 def run_as(call: Call, function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
     """Call a function, for which this is the `current_call`."""
     token = _CURRENT.set(call)
@@ -106,16 +120,17 @@ def check_call(call: Call) -> None:
         _require(partial(run_as, call, call.root._allows, call), f"call `{name}`")  # noqa: SLF001 - hidden from clients
 
 
-def check_operator(state: object, caller: str) -> None:
+def check_operator(state: object, caller: str, host: str = "") -> None:
     """Raise `Denied` if the object is guarded, and this caller is not one of its operators."""
     if isinstance(state, Guarded) and caller:
-        _require(partial(state._is_operator, caller), "act as an operator")  # noqa: SLF001 - hidden from clients
+        _require(partial(state._allows_operator, caller, host), "act as an operator")  # noqa: SLF001 - hidden from clients
 
 
 def is_operator(state: object, caller: str) -> bool:
-    """Return whether `check_operator` accepts this caller."""
+    """Return whether this caller may see tracebacks."""
     try:
-        check_operator(state, caller)
+        if isinstance(state, Guarded) and caller:
+            _require(partial(state._is_operator, caller), "see a traceback")  # noqa: SLF001 - hidden from clients
     except Denied:
         return False
     return True

@@ -68,6 +68,7 @@ from quorum.objects.commands import (
 from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
 from quorum.objects.guarded import (
+    ATTACHMENT,
     Call,
     Guarded,
     check_call,
@@ -147,6 +148,8 @@ class Replicated(StateMachine, Generic[S]):
         """Counts the commands, migrations and snapshots that have reached the object here."""
         self.listeners: set[Listener] = set()
         """They hear what each run of commands has changed."""
+        self.attachment: object = None
+        """See `Replica.attach`."""
         self._changed: set[Topic] = set()
         self.state_type = _generic_class(state)
         """The object's class with its type arguments, which a restored object does not know."""
@@ -237,16 +240,18 @@ class Replicated(StateMachine, Generic[S]):
 
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
-        token = IN_QUERY.set(True)
+        token, attached = IN_QUERY.set(True), ATTACHMENT.set(self.attachment)
         try:
             return question(self.state)
         finally:
+            ATTACHMENT.reset(attached)
             IN_QUERY.reset(token)
 
-    def check_write(self, write: Write) -> None:
+    def check_write(self, write: Write, host: str = "") -> None:
         """Raise `Denied` unless the guarded object, as it is now, allows this call."""
         found = self._commands[write.command.name_at(write.path)]
-        call = self._call_of(found, write.caller, write.command.bind(write.args, write.kwargs))
+        arguments = write.command.bind(write.args, write.kwargs)
+        call = self._call_of(found, write.caller, arguments, NOW, host)
         self.look(lambda _state: check_call(call))
 
     def holds(self, target: object) -> bool:
@@ -436,10 +441,12 @@ class Replicated(StateMachine, Generic[S]):
     # Helpers.
 
     def _call_of(
-        self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment = NOW
+        self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment, host: str = ""
     ) -> Call:
         method = getattr(type(part_of(self.state, found.path)), found.attribute)
-        return Call(caller, found.path, method, arguments, self.state, is_command=True, at=at)
+        return Call(
+            caller, found.path, method, arguments, self.state, is_command=True, at=at, host=host
+        )
 
     def _announce(self, topics: set[Topic]) -> None:
         for listener in self.listeners:

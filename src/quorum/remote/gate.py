@@ -7,8 +7,9 @@ Queries need nothing of this: `Query.run` checks them on the very state that the
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from quorum.errors import Denied
 from quorum.objects.guarded import caller_of, check_operator, is_operator
@@ -16,6 +17,9 @@ from quorum.objects.replicated_object import Replicated, Write
 from quorum.trio.server import Server
 
 R = TypeVar("R")
+
+CLIENT_HOST: Final[ContextVar[str]] = ContextVar("client_host", default="")
+"""The host of the client that the present task serves."""
 
 
 class Gate:
@@ -33,7 +37,8 @@ class Gate:
         """Return the writes of a batch, with an error in place of each one that is denied."""
         if (machine := self._guarded) is None:
             return writes
-        return await self._read(lambda: [_screened(machine, write) for write in writes])
+        host = CLIENT_HOST.get()
+        return await self._read(lambda: [_screened(machine, write, host) for write in writes])
 
     async def check_session(self, sponsor: Write | None) -> None:
         """Raise `Denied` unless a request for a session shows a write that is allowed.
@@ -45,12 +50,12 @@ class Gate:
             return
         if sponsor is None:
             raise Denied("this class checks its callers: show a write in order to get a session")
-        await self._read(partial(self._guarded.check_write, sponsor))
+        await self._read(partial(self._guarded.check_write, sponsor, CLIENT_HOST.get()))
 
     async def check_operator(self, token: str) -> None:
         """Raise `Denied` unless this is the token of an operator."""
         if self._guarded is not None:
-            check = partial(check_operator, caller=caller_of(token))
+            check = partial(check_operator, caller=caller_of(token), host=CLIENT_HOST.get())
             await self._read(partial(self._guarded.look, check))
 
     async def hide_traceback(self, error: Exception, write: Write | Exception) -> None:
@@ -70,10 +75,10 @@ class Gate:
         return await self._server.look(function)
 
 
-def _screened(machine: Replicated[Any], write: Write | Exception) -> Write | Exception:
+def _screened(machine: Replicated[Any], write: Write | Exception, host: str) -> Write | Exception:
     try:
         if isinstance(write, Write):
-            machine.check_write(write)
+            machine.check_write(write, host)
     except Denied as denial:
         return denial
     return write

@@ -54,7 +54,7 @@ from quorum.objects.large_results import digest_of_answer
 from quorum.objects.replicated_object import Replicated, Write
 from quorum.remote import protocol
 from quorum.remote.answers import Answers
-from quorum.remote.gate import Gate
+from quorum.remote.gate import CLIENT_HOST, Gate
 from quorum.remote.methods import find_query
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.trio.server import (
@@ -135,18 +135,22 @@ class Service:
         self._slow_answers: dict[bytes, bytes] = {}
         """The answers to the last slow reads, by the ID of the read."""
 
-    def accept_clients(self) -> None:
-        """Take the clients of the links, if these carry any."""
-        if isinstance(self._links, TcpLinks):
-            self._links.clients.serve = self.serve
-        elif isinstance(self._links, CarriesClients):
+    def accept_clients(self) -> client_port.ClientPort:
+        """Take the clients of the links, if these carry any. Return the port that serves them."""
+        links = self._links
+        if isinstance(links, TcpLinks):
+            port = links.clients
+        else:
             port = client_port.ClientPort(self._server.id, None)
-            port.serve = self.serve
-            self._links.accept_clients(port.serve_stream)
+        port.serve = self.serve
+        if isinstance(links, CarriesClients):
+            links.accept_clients(port.serve_stream)
+        return port
 
     async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
         """See `quorum.net.client_port.Serve`."""
         self._clients += 1
+        CLIENT_HOST.set(connection.peer_host)
         try:
             async with background_tasks() as nursery:
                 if names is not None:
@@ -491,9 +495,9 @@ class Service:
     def _query(self, call: bytes) -> Query:
         """Decode a client's query."""
         token, name, plain, schema, is_untyped = _decode_call(call)
-        caller = self._gate.caller_of(token)
+        caller, host = self._gate.caller_of(token), CLIENT_HOST.get()
         if name == SHOW:
-            return Query((), _show, (caller, plain.get("field")), {}, to_json)
+            return Query((), _show, (caller, host, plain.get("field")), {}, to_json)
         path, query = find_query(self._machine, name)
         if is_untyped:
             query.check_untyped_client()
@@ -501,7 +505,7 @@ class Service:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
             raise MachineTooOld(_unreadable(name, error)) from error
-        return Query(path, query.method, (), arguments, query.encode_query_answer, caller)
+        return Query(path, query.method, (), arguments, query.encode_query_answer, caller, host)
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
         """Keep an answer in case its read is repeated.
@@ -563,8 +567,8 @@ def describe_release(machine: StateMachine) -> str:
     return f"{machine.version} ({crc32(repr((machine.release, identity)).encode()):08x})"
 
 
-def _show(state: object, caller: str, field: str) -> Any:
-    check_operator(state, caller)
+def _show(state: object, caller: str, host: str, field: str) -> Any:
+    check_operator(state, caller, host)
     return select(state, field)
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, T
 
 from attrs import evolve
 from trio import current_time, move_on_at, sleep
+from trio.abc import Stream
 
 from quorum.calls.batches import Batches, CallBatch, Postponed, QueuedCall
 from quorum.calls.queries import Query, QueryRunner
@@ -34,6 +35,7 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.machine.session_requests import HEADER_BYTES
+from quorum.net.client_port import ClientPort
 from quorum.net.link import Link
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import CommandMethod, Path, command_of, marked
@@ -274,6 +276,20 @@ class Replica(Generic[S]):
         caller = caller_of(token) if self._session.machine.is_guarded else ""
         return Replica(self._session, self._path, patient=self._patient, caller=caller)
 
+    def attach(self, value: object) -> None:
+        """Give the checks and queries at this server a value that is not replicated, such as a log.
+
+        They get it from `quorum.attachment()`, possibly in another thread. Commands never see it.
+        """
+        self._session.machine.attachment = value
+
+    async def serve_client(self, stream: Stream) -> None:
+        """Serve a client that has used `open_stream` of `connect`, and close its stream at the end.
+
+        No secret or certificate is checked, so keep strangers out. Cancel it when the server stops.
+        """
+        await self._session.clients.serve_stream(stream, is_trusted=True)
+
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
 
@@ -358,6 +374,9 @@ class LocalClient:
 
     The session is opened for the first command, and again if it has ended.
     """
+
+    clients: ClientPort
+    """Serves the clients of other processes."""
 
     def __init__(
         self,
@@ -511,7 +530,7 @@ async def open_replica(
             nursery.start_soon(_expire, Replica(session, path))
         if not is_simulated():
             loop_of(server).try_snapshots(lambda outer: outer.machine.digest_with_trial())
-        Service(server, links, session.watches).accept_clients()
+        session.clients = Service(server, links, session.watches).accept_clients()
         with serving(machine.holds):
             yield Replica(session)
 

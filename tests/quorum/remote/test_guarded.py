@@ -320,3 +320,36 @@ def test_tokens_and_ages_in_asyncio():
                 await is_denied(vault.with_token("").do, Vault.sign)
 
     asyncio.run(check())
+
+
+@define
+class LoggingVault(Vault):
+    def _allows(self, call: Call) -> bool:
+        quorum.attachment().append((call.method.__name__, call.host))
+        return True
+
+    def _allows_operator(self, caller: str, host: str) -> bool:
+        quorum.attachment().append(("operator", host))
+        return self._is_operator(caller)
+
+    @command
+    def surroundings(self) -> tuple[bool, str]:
+        return quorum.attachment() is not None, current_call().host
+
+
+async def test_checks_get_the_host_and_the_attachment_but_commands_do_not():
+    """Both differ between servers, so a command that used them would make the replicas differ."""
+    address, options = parts(None)
+    log: list[tuple[str, str]] = []
+    async with (
+        quorum.open_replica("a", new_vault(LoggingVault), **options) as replica,
+        quorum.connect(address, LoggingVault) as client,
+    ):
+        replica.attach(log)
+        eva = client.with_token(EVA)
+        assert (False, "") == await eva.do(LoggingVault.surroundings)
+        await eva.read(Vault.name)
+        with pytest.raises(Denied):
+            await eva.transfer_leadership()
+
+    assert {(name, "127.0.0.1") for name in ("surroundings", "name", "operator")} == set(log)
