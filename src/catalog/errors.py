@@ -142,7 +142,11 @@ PermissionDenied: TypeAlias = Denied
 """The caller's token does not permit the call; `catalog acl explain` shows which rule decided."""
 
 NO_TOKEN = "ACL not found"
-"""Begins the text of `TokenNotFound`, as in Consul."""
+"""Ends the text of `TokenNotFound`, as in Consul."""
+DISABLED = "ACL support disabled"
+"""The text of `AccessDisabled`, as in Consul."""
+IN_PRIMARY = "tokens, policies and roles are managed in the data centre "
+"""Begins the denial by which a secondary data centre sends a caller to the primary one."""
 
 
 class TokenNotFound(PermissionDenied):

@@ -8,9 +8,10 @@ from attrs import Factory, define
 
 import quorum
 from catalog.errors import PermissionDenied
-from catalog.needs import MANAGE, needs_of
+from catalog.needs import needs_of
 from catalog.registry.access.part import Tokens
 from catalog.registry.indexes import Indexes
+from catalog.registry.kept import Holders
 from catalog.registry.settings import Settings
 from catalog.unchecked import validate
 from quorum.batteries import Table
@@ -26,6 +27,7 @@ class BaseRegistry(quorum.Guarded):
     tokens: Tokens = Factory(Tokens)
     indexes: Indexes = Factory(Indexes)
     settings: Settings = Factory(Settings)
+    holders: Holders = Factory(Holders)
 
     def _allows(self, call: quorum.Call) -> bool:
         owner = reduce(getattr, call.path, self)
@@ -39,4 +41,8 @@ class BaseRegistry(quorum.Guarded):
         return True
 
     def _is_operator(self, caller: str) -> bool:
-        return self.tokens._permissions_of(caller).may(MANAGE)  # noqa: SLF001 - hidden from clients
+        return self.tokens._may_manage(caller)  # noqa: SLF001 - hidden from clients
+
+    def _allows_operator(self, caller: str, host: str) -> bool:
+        self.tokens._check_operator(caller, host)  # noqa: SLF001 - hidden from clients
+        return True

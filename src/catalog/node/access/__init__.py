@@ -1,1 +1,1 @@
-"""Access control for what an agent answers by itself, without the servers."""
+"""Access control at one agent: its own tokens, its guard, and what its server does for it."""

@@ -1,11 +1,12 @@
 """The tokens that an agent has for its own work, and for users who present none.
 
-Those that were set by `SetAgentToken` replace those of the configuration file, and survive restarts
+Those of `AgentTokens.set` replace those of the configuration file, and survive restarts
 in `data_dir/tokens.json`, which only the agent's user can read.
 """
 
 from __future__ import annotations
 
+import enum
 from logging import WARNING
 from pathlib import Path
 from typing import Final
@@ -14,12 +15,30 @@ import trio
 
 from catalog.config.access import AccessConfig
 from catalog.config.saved_files import SavedFile
-from catalog.errors import CatalogError
-from catalog.features.acl.requests import AgentToken, SetAgentToken
+from catalog.errors import DISABLED, AccessDisabled, CatalogError
 from catalog.log import log_event
-from catalog.rpc.request import answers
+from catalog.needs import WRITE, Caller, Need, needs
+from catalog.port.offers import offered
 
 FILE: Final = "tokens.json"
+
+
+class AgentToken(enum.Enum):
+    """The purposes for which an agent has tokens of its own."""
+
+    DEFAULT = "default"
+    """The token for users of the agent's HTTP and DNS interfaces who present no token."""
+    AGENT = "agent"
+    """The token for the agent's own node and coordinate. It takes precedence over the default."""
+    DNS = "dns"
+    """The token for DNS queries. It takes precedence over the default token."""
+    RECOVERY = "agent_recovery"
+    """Known to this agent only: it may change this agent, also while no server responds."""
+    REPLICATION = "replication"
+    """Stored for Consul's clients, and not used."""
+    SERVICES = "config_file_service_registration"
+    """The token for the services in the configuration file. It takes precedence over the default
+    token."""
 
 
 class AgentTokens:
@@ -27,6 +46,7 @@ class AgentTokens:
 
     def __init__(self, config: AccessConfig, directory: Path | None, *, server: bool) -> None:
         """Read the saved tokens; raise `StartError` if the file is damaged."""
+        self._config = config
         self._configured = {
             AgentToken.DEFAULT: config.default,
             AgentToken.AGENT: config.agent,
@@ -70,10 +90,14 @@ class AgentTokens:
         """The token for the services in the configuration file."""
         return self.get(AgentToken.SERVICES) or self.default or self.agent
 
-    @answers(SetAgentToken)
-    async def set(self, request: SetAgentToken) -> None:
-        """Replace a token, and save it; raise `CatalogError` if it cannot be saved."""
-        self._saved[request.purpose.value] = request.secret
+    @offered()
+    @needs(Need("agent", WRITE))
+    async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
+        """Replace a token ("": none), and save it; raise `CatalogError` if it cannot be saved."""
+        if not self._config.enabled:
+            raise AccessDisabled(DISABLED)
+        AccessConfig(agent=secret)  # it must be valid as a setting
+        self._saved[purpose.value] = secret
         if self._file.directory is None:
             text = "this agent has no data_dir: its tokens are lost when it stops"
             log_event(WARNING, "tokens_not_saved", text)

@@ -1,175 +1,167 @@
-"""Access control of one agent: the guards through which the node passes all its handlers.
+"""The guard of the methods that an agent offers.
 
-Without access control the handlers stay as they are, and requests cost nothing more.
+The steps are always the same:
+
+1. Find the caller by its token, and compare its permissions with the method's needs.
+2. Run the method. One that only reads fails at once if it loses its permissions while it waits.
+3. Remove from the result what the caller may not read by then.
 """
 
 from __future__ import annotations
 
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from hmac import compare_digest
+from math import inf
+from typing import Final, TypeVar
 
 import trio
-from attrs import evolve
 
-from catalog.errors import CatalogError
-from catalog.node.access.agent_tokens import AgentTokens
-from catalog.registry.access.audit import open_audit
-from catalog.registry.access.authorizer import Authorizer
-from catalog.features.acl.requests import Authorize, ChangeAccess, ResolveToken
-from catalog.features.acl.resolver import (
-    KNOWN_SECONDS,
-    REFRESH_SECONDS,
-    RemoteResolver,
-    ReplicaResolver,
-    Resolver,
-)
-from catalog.node.access.saved_tokens import SavedTokens
-from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
-from catalog.features.acl.tables import SetToken
-from catalog.registry.access.values import ANONYMOUS, Token
-from catalog.node.part import Guard
-from catalog.needs import OPEN, Caller
-from catalog.rpc.request import Answerer, Consistency, Handler, Handlers, Request, handlers_of
+from catalog.config.agent import AgentConfig
+from catalog.errors import NO_TOKEN, CatalogError, TokenNotFound
+from catalog.needs import READ, WRITE, Caller, Need
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.known_tokens import KnownTokens, SavedTokens
+from catalog.port.offers import CALLER_ADDRESS, AgentCall
+from catalog.registry.access.audit import Request
+from catalog.registry.access.authorizer import Authorizer, CheckedCaller, permissions_of
+from catalog.registry.access.rules import Rule
+from catalog.registry.access.values import DEFAULTS, Bearer
+from catalog.servers.servers import Servers
 from catalog.unchecked import evolve_unchecked
 
-if TYPE_CHECKING:
-    from catalog.node.running import RunningNode
-    from catalog.node.server import RunningServer
+T = TypeVar("T")
+
+PREPARE_SECONDS: Final = 3.0
+"""The pause between two checks that the agent knows the tokens which an outage will need."""
 
 
-class AccessControl(Guard):
-    """The tokens and decisions of an agent."""
+class AccessControl:
+    """The tokens and decisions of an agent; a `Guard`."""
 
-    def __init__(self, node: RunningNode) -> None:
-        config, acl = node.config, node.config.acl
+    def __init__(
+        self, config: AgentConfig, servers: Servers, nursery: trio.Nursery, authorizer: Authorizer
+    ) -> None:
+        acl = self._acl = config.acl
         self.tokens = AgentTokens(acl, config.data_dir, server=config.server)
-        self.primary = "" if acl.primary_datacenter == config.datacenter else acl.primary_datacenter
-        """The other data centre that has the tokens; empty: this one has them."""
-        saved = SavedTokens(config.data_dir if acl.enabled else None)
-        self.remote = RemoteResolver(
-            node, config.datacenter, DEFAULTS[acl.default_policy], self.primary, saved
-        )
-        self.authorizer = Authorizer(node, self._resolver, self.tokens, node.enter(open_audit(acl)))
-        self._node = node
-        self._acl = acl
-
-    async def run(self) -> None:
-        """Save the known tokens, and know in advance those that an outage will need."""
-        if not self._acl.enabled or (self._node.config.server and not self.primary):
-            return
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.remote.saved.run)
-            while self._acl.gossip_services:
-                pause = KNOWN_SECONDS
-                for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
-                    try:
-                        await self.remote.find(secret or ANONYMOUS.secret)
-                    except CatalogError:
-                        pause = REFRESH_SECONDS
-                await trio.sleep(pause)
-
-    def _resolver(self) -> Resolver:
-        return self.remote if self._node.server is None else self._server_guard.resolver
-
-    @cached_property
-    def _server_guard(self) -> ServerGuard:
-        assert self._node.server is not None, "it is only used on a running server"
-        return self._node.server.part(ServerGuard)
-
-    def set_report_only(self, *, enabled: bool) -> None:
-        """Switch between logging denials and enforcing them."""
-        self._acl = evolve(self._acl, report_only=enabled)
-        self.authorizer.report_only = enabled
+        self._name, self._authorizer = config.name, authorizer
+        self._saved = SavedTokens(config.data_dir) if acl.enabled and not config.server else None
+        self._known = KnownTokens(servers, nursery, self._saved)
+        rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
+        self._recovery = Bearer("agent-recovery", (("agent recovery", rules),))
 
     @property
     def denies(self) -> bool:
-        """See `Guard.denies`."""
+        """True if calls are denied unless a rule allows them."""
         return self._acl.denies
 
+    def set_report_only(self, *, enabled: bool) -> None:
+        """Switch between logging denials and enforcing them; see also `AccessServer`."""
+        self._acl = evolve_unchecked(self._acl, report_only=enabled)
+
     def token(self, *, own: bool) -> str:
-        """See `Guard.token`."""
+        """Return the secret for the agent's own work, or else for users who present none."""
         if own:
             return self.tokens.agent if self._acl.enabled else ""
         return self.tokens.default
 
-    async def caller(self, request: Request[Any]) -> Caller:
-        """See `Guard.caller`."""
+    async def run(self) -> None:
+        """Save the known tokens, and know in advance those that an outage will need."""
+        if self._saved is None:
+            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._saved.run)
+            while self._acl.gossip_services:
+                for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
+                    with suppress(CatalogError):
+                        await self._known.find(secret)
+                await trio.sleep(PREPARE_SECONDS)
+
+    async def caller(self, token: str) -> Caller:
+        """Return the permissions of a token; raise `TokenNotFound` if it does not exist."""
         if not self._acl.enabled:
-            return await super().caller(request)
-        caller = await self.authorizer.caller(request)
-        caller.denial(request, ())  # for the audit log
+            return _Unchecked(token, self._name)
+        request = Request("a use of a token", host=CALLER_ADDRESS.get())
+        return self._checked(request, token, await self._bearer(request, token))
+
+    async def answer(
+        self,
+        call: AgentCall,
+        needs: Callable[[], list[Need]],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        """See `Guard.answer`."""
+        if not self._acl.enabled:
+            return await run(_Unchecked(call.token, self._name))
+        request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
+        bearer = await self._bearer(request, call.token)
+        caller, wanted = self._checked(request, call.token, bearer), needs()
+        if caller.missing(wanted) and not self._acl.report_only:  # it may just have been granted
+            bearer = await self._bearer(request, call.token, fresh=True)
+            caller.permissions, wanted = permissions_of(bearer), needs()
+        self._authorizer.check(request, caller, wanted)
+        writes = not call.offer.repeatable or any(one.access is WRITE for one in wanted)
+        if writes or self._acl.report_only:
+            result = await run(caller)
+        else:
+            result = await self._while_permitted(caller, bearer, wanted, run)
+            caller.permissions = permissions_of(await self._bearer(request, call.token))
+            caller.require(*wanted)
+        visible: T = caller.visible(result)
+        return visible
+
+    async def _while_permitted(
+        self,
+        caller: CheckedCaller,
+        bearer: Bearer,
+        wanted: list[Need],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        """Run a read, which may wait for a change, until it loses its token or a permission."""
+
+        def reconsider(changed: Bearer | None) -> None:
+            if changed is not None:
+                caller.permissions = permissions_of(self._with_own_default(changed))
+            if changed is None or caller.missing(wanted):
+                scope.cancel()
+
+        seconds = inf if bearer.expires is None else bearer.expires - self._authorizer.wall_clock()
+        scope = trio.move_on_after(max(0.0, seconds))
+        with scope, self._known.listening(caller.token, reconsider):
+            return await run(caller)
+        caller.require(*wanted)
+        raise TokenNotFound(NO_TOKEN)
+
+    async def _bearer(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
+        recovery = self.tokens.get(AgentToken.RECOVERY)
+        if recovery and compare_digest(secret.encode(), recovery.encode()):
+            return self._recovery
+        try:
+            bearer = await self._known.find(secret, fresh=fresh)
+            if self._authorizer.has_expired(bearer.expires):
+                raise TokenNotFound(NO_TOKEN)  # noqa: TRY301 - it is handled like an unknown one
+        except TokenNotFound:
+            self._authorizer.note_unknown(request, report_only=self._acl.report_only)
+            if not self._acl.report_only:
+                raise
+            bearer = await self._known.find("")
+        return self._with_own_default(bearer)
+
+    def _with_own_default(self, bearer: Bearer) -> Bearer:
+        """Let this agent's `default_policy` count for its own methods."""
+        default = DEFAULTS[self._acl.default_policy]
+        return bearer if bearer.default is default else evolve_unchecked(bearer, default=default)
+
+    def _checked(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:
+        report = partial(self._authorizer.report, request)
+        caller = CheckedCaller(bearer, report_only=self._acl.report_only, report=report)
+        caller.token, caller.agent = secret, self._name
         return caller
 
-    def handlers(self) -> Handlers:
-        """See `Part.handlers`."""
-        return handlers_of(self.tokens) if self._acl.enabled else {}
 
-    def protect(self, kind: type[Request[Any]], handler: Handler) -> Handler:
-        """See `Guard.protect`."""
-        if not self._acl.enabled or kind.NEEDS is OPEN:
-            return handler
-        return partial(self.authorizer.answer, handler, self._node)
+class _Unchecked(Caller):
+    """May do everything at this agent. The servers may still check its token."""
 
-
-class ServerGuard(Guard):
-    """Protects the handlers of a server, and adds those for tokens and policies."""
-
-    def __init__(self, server: RunningServer) -> None:
-        self._server = server
-        config, control = server.node.config, server.node.part(AccessControl)
-        self._acl = acl = config.acl
-        self._authorizer = control.authorizer
-        self._primary = control.primary
-        self._current_in = 0
-        """The last term in which this server led, and had applied all earlier entries."""
-        self._access = AccessServer(server)
-        self.resolver: Resolver = (
-            control.remote
-            if control.primary
-            else ReplicaResolver(
-                server,
-                datacenter=config.datacenter,
-                default=DEFAULTS[acl.default_policy],
-                initial=acl.initial_management,
-            )
-        )
-
-    def handlers(self) -> Handlers:
-        """See `Part.handlers`."""
-        return handlers_of(self._access) if self._acl.enabled else disabled()
-
-    def protect(self, kind: type[Request[Any]], handler: Handler) -> Handler:
-        """See `Guard.protect`."""
-        if not self._acl.enabled:
-            return handler
-        if self._primary and kind in MANAGED:
-            return self._ask_primary
-        return handler if kind.NEEDS is OPEN else partial(self._answer, handler)
-
-    async def _answer(self, handler: Handler, request: Request[Any]) -> Any:
-        stale = getattr(request, "consistency", None) is Consistency.STALE
-        if request.ANSWERER is Answerer.LEADER and not stale:
-            self._server.check_leader()  # only the leader decides, and only once
-            await self._catch_up()
-        return await self._authorizer.answer(handler, self._server, request)
-
-    async def _catch_up(self) -> None:
-        """Wait until a new leader has applied its log: permissions depend on the rows."""
-        term = self._server.raft.term
-        if term != self._current_in:
-            await self._server.barrier()
-            self._current_in = term
-
-    async def run(self) -> None:
-        """Maintain the tokens while this server leads."""
-        if self._acl.enabled:
-            await self._access.run()
-
-    async def _ask_primary(self, request: Request[Any]) -> Any:
-        """Have a request answered by the data centre that has the tokens, which also decides."""
-        match request:
-            case ChangeAccess(SetToken(Token(local=True))):
-                raise ValueError(f"local tokens exist only in {self._primary}")
-            case ResolveToken(valid_in="") | Authorize(valid_in=""):
-                request = evolve_unchecked(request, valid_in=self._server.node.config.datacenter)
-        return await self._server.node.relay(evolve_unchecked(request, datacenter=self._primary))
+    def __init__(self, token: str, agent: str) -> None:
+        self.token, self.agent = token, agent

@@ -1,1 +1,4 @@
-"""Tokens, policies and roles, and the permissions that they give."""
+"""Tokens, the policies that they carry, and the decision for each call.
+
+See docs/registries/access-control.md.
+"""

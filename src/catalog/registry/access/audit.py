@@ -9,25 +9,37 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from logging import ERROR, WARNING
 from logging.handlers import QueueListener, RotatingFileHandler
 from queue import Full, Queue
-from typing import Any, Final
+from typing import Final
+
+from attrs import field, frozen
 
 from catalog.config.access import AccessConfig
 from catalog.errors import StartError
-from catalog.features.acl.resolver import Holder
 from catalog.log import log_event
-from catalog.needs import Need
-from catalog.rpc.request import Request
 
 LINES_MAX: Final = 10_000
 """Lines that wait to be written."""
-NAMES: Final = ("name", "key", "prefix", "service_id", "check_id", "node", "accessor")
-"""The request fields that name the affected resource."""
+NAMES: Final = (
+    *("name", "key", "prefix", "service", "service_id", "check_id", "node"),
+    *("accessor", "policy", "role"),
+)
+"""The arguments and fields that name the affected resource."""
+
+
+@frozen
+class Request:
+    """A call of the replicated class or of an agent, as the logs describe it."""
+
+    name: str
+    arguments: Mapping[str, object] = field(factory=dict, repr=False)
+    host: str = ""
+    """Empty if the caller is in this process."""
 
 
 class Audit:
@@ -40,37 +52,27 @@ class Audit:
         """Lines for which the queue had no room."""
 
     def write(
-        self,
-        request: Request[Any],
-        caller: Holder | None,
-        needs: Sequence[Need],
-        decision: str,
-        command: object = None,
+        self, request: Request, accessor: str | None, decision: str, reasons: Sequence[str]
     ) -> None:
         """Write one decision.
 
         Args:
             request: what was asked for.
-            caller: the sender; `None`: its token does not exist.
-            needs: the permissions that were checked.
+            accessor: the caller's accessor ID; `None`: its token does not exist.
             decision: `allowed`, `denied`, or `reported` in report-only mode.
-            command: the part of the request that was decided, if it has several.
+            reasons: each permission that was checked, with the rule that has decided.
 
         """
         if self._queue is None:
             return
-        subject = command or request
-        subject = getattr(subject, "command", subject)
         line = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
-            "from": request.forwarded_for.split(),
-            "accessor": caller and caller.token.accessor,
-            "request": type(subject).__name__,
-            "about": _about(subject),
+            "from": [request.host] if request.host else [],
+            "accessor": accessor,
+            "request": request.name,
+            "about": _about(request.arguments),
             "decision": decision,
-            "reasons": ["the token does not exist"]
-            if caller is None
-            else [f"{need}: {caller.permissions.explain(need)}" for need in needs],
+            "reasons": reasons,
         }
         record = logging.makeLogRecord({"msg": json.dumps(line)})
         try:
@@ -87,12 +89,11 @@ class Audit:
             self._missing = 0
 
 
-def _about(subject: object) -> dict[str, str]:
-    """Return the names in a request or command, and in the value that it writes."""
-    parts = {kind: getattr(subject, kind, None) for kind in ("service", "token", "policy", "role")}
-    found = {kind: one for kind in ("policy", "role") if isinstance(one := parts[kind], str)}
-    for part in (subject, *parts.values()):
-        found |= {name: one for name in NAMES if isinstance(one := getattr(part, name, 0), str)}
+def _about(arguments: Mapping[str, object]) -> dict[str, str]:
+    """Return the names among the arguments of a call, and in the value that it writes."""
+    found = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
+    for value in map(arguments.get, ("service", "token", "policy", "role")):
+        found |= {name: one for name in NAMES if isinstance(one := getattr(value, name, 0), str)}
     return found
 
 

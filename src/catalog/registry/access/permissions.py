@@ -13,15 +13,13 @@ covers all of them.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cached_property
-from hashlib import sha256
 from itertools import chain
 from typing import Final
 
 from attrs import frozen
 
-from catalog.registry.access.rules import NAMED, UNNAMED, Rule
 from catalog.needs import Access, Need
+from catalog.registry.access.rules import NAMED, UNNAMED, Rule
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
 """Of several rules for the same name the one that comes first here wins."""
@@ -67,12 +65,6 @@ class Permissions:
         self._lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
         self._remembered: dict[tuple[str, Access, str], bool] = {}
         self._reads_all: dict[str, bool] = {}
-
-    @cached_property
-    def fingerprint(self) -> int:
-        """A checksum of the rules that are active."""
-        rules = sorted(str(one.rule) for one in (*self._exact.values(), *self._prefixes.values()))
-        return int.from_bytes(sha256(repr(rules).encode()).digest()[:7])
 
     def _add(self, grant: Grant) -> None:
         rule = grant.rule

@@ -2,7 +2,7 @@
 
     key_prefix "app/" { policy = "write" }      # a resource, the names that it is about, an access
     service "web" { policy = "read" }
-    feature "gpus" { policy = "write" }         # all commands and queries of a custom feature
+    feature "gpus" { policy = "write" }         # a resource of a custom registry
     operator = "read"                           # a resource without names
 
 A rule with a misspelt resource would silently allow or deny nothing, so unknown words are errors
@@ -17,8 +17,8 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog.registry.access.hcl import Setting, read_settings
 from catalog.needs import Access
+from catalog.registry.access.hcl import Setting, read_settings
 
 NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
 """Resources whose rules are about names, or about all names that begin with a prefix."""

@@ -1,4 +1,4 @@
-"""Tokens, policies and roles, and the commands that change them.
+"""Tokens, policies and roles.
 
 A token is what a caller presents. It has policies, directly and through its roles. An identity
 stands for the usual policy of a service or a node. The authorizer decides with these values.
@@ -7,21 +7,22 @@ stands for the usual policy of a service or a node. The authorizer decides with 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any, Final
 from uuid import UUID
 
 from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of
 
-from catalog.registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.limits import check_name, check_names, check_text, clip, strings
 from catalog.needs import HIDDEN, WRITE, Access, Caller, Need
+from catalog.registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.unchecked import evolve_unchecked
 
-EVERYWHERE: Final = "*"
-"""Stands for all data centres in `ResolveToken.valid_in`."""
 NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
 """Names of policies and roles, as in Consul."""
+DEFAULTS: Final = {"allow": Access.WRITE, "deny": Access.DENY}
+"""The access that `AccessConfig.default_policy` stands for."""
 
 
 def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
@@ -61,8 +62,8 @@ class Identity:
     """True if Consul's clients wrote it as a templated policy, and expect to read that."""
 
     @property
-    def policy(self) -> Policy:
-        """The policy that the identity stands for."""
+    def name_and_rules(self) -> tuple[str, tuple[Rule, ...]]:
+        """What the identity permits, under a name for explanations."""
         read, write = Access.READ, Access.WRITE
         if self.kind == "service":
             rules: tuple[Rule, ...] = (
@@ -73,7 +74,12 @@ class Identity:
             )
         else:
             rules = (Rule("node", write, self.name), Rule("service", read, prefix=True))
-        return _policy("", f"{self.kind} identity {self.name}", rules, self.datacenters)
+        return f"{self.kind} identity {self.name}", rules
+
+    @property
+    def policy(self) -> Policy:
+        """The policy that the identity stands for."""
+        return _policy("", *self.name_and_rules, self.datacenters)
 
 
 @frozen
@@ -173,7 +179,7 @@ class Token:
     modify_index: int = 0
 
     def visible_to(self, caller: Caller) -> Token:
-        """Show the secret to its holder, and to those who may write tokens."""
+        """Show the secret to its bearer, and to those who may write tokens."""
         shown = self.accessor == caller.accessor or caller.may(Need("acl", WRITE))
         return self if shown else evolve_unchecked(self, secret=HIDDEN)
 
@@ -188,7 +194,7 @@ class ResolvedToken:
 
     token: Token
     policies: tuple[Policy, ...]
-    """The policies that are valid here: its own, those of its roles, and those of identities."""
+    """Its own policies, those of its roles, and those of identities."""
     roles: tuple[AccessRole, ...] = ()
 
     def visible_to(self, caller: Caller) -> ResolvedToken:
@@ -196,4 +202,34 @@ class ResolvedToken:
         return evolve_unchecked(self, token=self.token.visible_to(caller))
 
 
-# Commands. Each is a log entry of its own, never a part of a batch or a transaction.
+@frozen
+class Bearer:
+    """All that is needed to decide about the calls of one token, in one data centre."""
+
+    accessor: str
+    policies: tuple[tuple[str, tuple[Rule, ...]], ...] = ()
+    """The name and the rules of each policy and identity that is valid there."""
+    default: Access = Access.DENY
+    """The access where no rule matches."""
+    expires: float | None = None
+    """See `Token.expires`."""
+
+
+@frozen
+class Mode:
+    """The settings by which all servers of a data centre decide; see `AccessConfig`."""
+
+    default: Access
+    datacenter: str
+    report_only: bool = False
+    primary: str = ""
+    """The other data centre whose tokens this one has copied; empty: it has its own."""
+
+
+@frozen
+class AccessRows:
+    """The rows of all three tables, or changes to them. `None` stands for a row that has ended."""
+
+    tokens: Mapping[str, Token | None]
+    policies: Mapping[str, Policy | None]
+    roles: Mapping[str, AccessRole | None]
