@@ -14,36 +14,31 @@ Prints:
 
 import logging
 import sys
+from contextlib import suppress
 
 import trio
-from attrs import frozen
+from attrs import Factory, define
 
 import catalog
-from catalog import AgentConfig, Command, Feature, Store, Table
+import quorum
+from catalog import AgentConfig, BaseRegistry
+from quorum.batteries import Table
 
 
-@frozen
-class Flag:
-    """A feature that is on or off."""
+@define
+class Flags(BaseRegistry):
+    """The replicated class: features that are on or off."""
 
-    name: str
-    on: bool
+    flags: Table[str, bool] = Factory(Table)
 
+    @quorum.command
+    def switch(self, name: str, *, on: bool) -> None:
+        """Set a flag. Doing it twice does no harm."""
+        self.flags.put(name, on)
 
-FLAGS = Table("flags", Flag, "name")
-
-
-@frozen
-class Switch(Command[None]):
-    """Set a flag. Doing it twice does no harm."""
-
-    flag: Flag
-
-    def apply(self, db: Store) -> None:
-        db[FLAGS].put(self.flag)
-
-
-FEATURE = Feature("flags", [FLAGS], [Switch])
+    def all(self) -> dict[str, bool]:
+        """Return all flags."""
+        return self.flags.scan()
 
 
 async def run_server(name: str, bind: str, directory: str, *join: str) -> None:
@@ -57,22 +52,22 @@ async def run_server(name: str, bind: str, directory: str, *join: str) -> None:
         server=True,
         bootstrap_expect=3,
     )
-    async with catalog.open_node(config, FEATURE):
+    async with catalog.open_catalog(config, Flags()):
         await trio.sleep_forever()
 
 
-async def switch(
-    registry: catalog.Registry, copy: catalog.TableSubscription[Flag], flag: Flag
-) -> None:
+async def follow(registry: catalog.Catalog, copy: dict[str, bool]) -> None:
+    """Keep the copy current. The watch waits through any outage."""
+    async for flags in registry.watch(Flags.all):
+        copy.update(flags)
+
+
+async def switch(registry: catalog.Catalog, copy: dict[str, bool], name: str, *, on: bool) -> None:
     """Set a flag, also while a leader is elected, and wait until the copy shows it."""
-    while True:
-        try:
-            await registry.do(Switch(flag))
-            break
-        except (catalog.Unavailable, catalog.Indeterminate):
-            await trio.sleep(0.1)
-    while flag not in copy.view:
-        await anext(copy)
+    while copy.get(name) != on:
+        with suppress(catalog.Unavailable, catalog.Indeterminate):
+            await registry.do(Flags.switch, name, on=on)
+        await trio.sleep(0.1)
 
 
 async def demonstrate() -> None:
@@ -82,7 +77,7 @@ async def demonstrate() -> None:
     async def serve(name: str, join: list[str], *, task_status: trio.TaskStatus[str]) -> None:
         config = AgentConfig(name, bind="127.0.0.1:0", join=join, server=True, bootstrap_expect=3)
         with scopes[name]:
-            async with catalog.open_node(config, FEATURE) as node:
+            async with catalog.open_catalog(config, Flags()) as node:
                 task_status.started(node.address)
                 await trio.sleep_forever()
 
@@ -90,16 +85,18 @@ async def demonstrate() -> None:
         ann = await nursery.start(serve, "ann", [])
         for name in ("bob", "cem"):
             await nursery.start(serve, name, [ann])
-        async with catalog.connect_node(ann) as registry, registry.subscribe(FLAGS) as copy:
-            await switch(registry, copy, Flag("dark-mode", True))
-            print("the application switched a flag: dark-mode is", copy.view[0].on)
+        async with catalog.connect(ann, Flags) as registry:
+            copy: dict[str, bool] = {}
+            registry.nursery.start_soon(follow, registry, copy)
+            await switch(registry, copy, "dark-mode", on=True)
+            print("the application switched a flag: dark-mode is", copy["dark-mode"])
             scopes["ann"].cancel()
-            await switch(registry, copy, Flag("dark-mode", False))
-            print("its server is gone, another answers: dark-mode is", copy.view[0].on)
+            await switch(registry, copy, "dark-mode", on=False)
+            print("its server is gone, another answers: dark-mode is", copy["dark-mode"])
             for scope in scopes.values():
                 scope.cancel()
             await trio.sleep(0.1)
-            print("all servers are gone: dark-mode is", copy.view[0].on)
+            print("all servers are gone: dark-mode is", copy["dark-mode"])
 
 
 if __name__ == "__main__":

@@ -6,10 +6,11 @@ Start three servers, which have no model, and then any number of workers.
 import asyncio
 import sys
 
-from attrs import evolve, frozen
+from attrs import Factory, define, evolve, frozen
 
 import catalog
-from catalog import Command, Feature, Query, Refuse, Store, Table
+import quorum
+from catalog import READ, WRITE, BaseRegistry, Holder, KeptTable, Need, Refused, needs
 
 
 @frozen
@@ -21,52 +22,47 @@ class Worker:
     job: str = ""
 
 
-WORKERS = Table(
-    "workers", Worker, "name", {"free": lambda one: [] if one.job else [one.model]}, ttl=10
-)
-"""A worker is removed ten seconds after its process has died."""
+@define
+class Gpus(BaseRegistry):
+    """The replicated class. `needs` counts only if access control is enabled."""
+
+    workers: KeptTable[Worker] = Factory(KeptTable)
+
+    @needs(Need("gpus", WRITE))
+    @quorum.command
+    def offer(self, worker: Worker, holder: Holder) -> None:
+        """Add a worker through `keep`. It is removed ten seconds after its process has died."""
+        self.workers.hold(worker.name, worker, holder, ttl=10)
+
+    @needs(Need("gpus", WRITE))
+    @quorum.command
+    def claim(self, model: str, job: str) -> Worker:
+        """Give a free worker to a job; two jobs never get the same one."""
+        for worker in self.free(model):
+            self.workers.put(worker.name, busy := evolve(worker, job=job))
+            return busy
+        raise Refused(f"no {model} is free")
+
+    @needs(Need("gpus", WRITE))
+    @quorum.command
+    def finish(self, worker: Worker) -> None:
+        """Make a worker free again; that is refused if it is gone."""
+        self.workers.put(worker.name, evolve(worker, job=""))
+
+    @needs(Need("gpus", READ))
+    def free(self, model: str) -> tuple[Worker, ...]:
+        """Return the free workers of a model."""
+        return tuple(one for one in self.workers.where("model", model).values() if not one.job)
+
+    @needs(Need("gpus", READ))
+    def listed(self) -> tuple[Worker, ...]:
+        """Return all workers."""
+        return tuple(self.workers.scan().values())
 
 
-@WORKERS.on_keep
-@frozen
-class Offer(Command[None]):
-    """Add a worker through `keep`, or make it free again; that is refused if it is gone."""
-
-    worker: Worker
-
-    def apply(self, db: Store) -> None:
-        db[WORKERS].put(self.worker)
-
-
-@frozen
-class Claim(Command[Worker]):
-    """Give a free worker to a job; two jobs never get the same one."""
-
-    model: str
-    job: str
-
-    def apply(self, db: Store) -> Worker:
-        for worker in db[WORKERS].where("free", self.model):
-            return db[WORKERS].put(evolve(worker, job=self.job))
-        raise Refuse(f"no {self.model} is free")
-
-
-@frozen
-class Workers(Query[tuple[Worker, ...]]):
-    """Return all workers, or the free ones of a model."""
-
-    free: str = ""
-
-    def run(self, db: Store) -> tuple[Worker, ...]:
-        return db[WORKERS].where("free", self.free) if self.free else db[WORKERS].all()
-
-
-GPUS = Feature("gpus", [WORKERS], [Offer, Claim], [Workers])
-
-
-async def stay_listed(node: "catalog.aio.Registry | catalog.Registry", worker: Worker) -> None:
+async def stay_listed(agent: "catalog.aio.Agent | catalog.Agent", worker: Worker) -> None:
     """Keep the worker's row, through any outage."""
-    async with node.keep(WORKERS, worker) as kept:
+    async with agent.keep(Gpus.offer, worker) as kept:
         await kept.wait_lost()  # a real worker would run its jobs here
 
 
@@ -75,10 +71,10 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
     config = catalog.AgentConfig(name, bind=bind, join=[seed], retry_join=60.0)
     if not model:
         config = evolve(config, server=True, bootstrap_expect=3, data_dir=name)
-    async with catalog.aio.open_node(config, GPUS) as node, asyncio.TaskGroup() as tasks:
+    async with catalog.aio.open_catalog(config, Gpus()) as agent, asyncio.TaskGroup() as tasks:
         if model:
-            tasks.create_task(stay_listed(node, Worker(name, model)))
-        async for workers in node.watch(Workers()):
+            tasks.create_task(stay_listed(agent, Worker(name, model)))
+        async for workers in agent.watch(Gpus.listed):
             print(workers, flush=True)
 
 

@@ -15,12 +15,13 @@ from catalog import (
     PermissionDenied,
     Trust,
     Unavailable,
-    connect_node,
-    open_node,
+    connect,
+    open_catalog,
 )
-from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
-from catalog.wan.requests import Datacenters
-from examples.gpus import GPUS, WORKERS, Claim, Worker, Workers
+from catalog.operator import Wan
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Policy, Token
+from examples.gpus import Gpus, Worker
 
 ACCESS = AccessConfig(
     enabled=True, default_policy="deny", initial_management="root", primary_datacenter="dc1"
@@ -35,10 +36,10 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
             role = f"{'server' if settings.get('server') else 'client'}.{datacenter}.catalog"
             settings |= {"bind": "127.0.0.1:0", "gossip": rumor.Config.local(), **issue(name, role)}
             config = AgentConfig(name, datacenter=datacenter, acl=ACCESS, **settings)
-            return await stack.enter_async_context(open_node(config, ACL, GPUS))
+            return await stack.enter_async_context(open_catalog(config, Gpus()))
 
         async def has_both() -> bool:
-            return all([len(await one.ask(Datacenters())) == 2 for one in (first, second)])
+            return all([len(await one.call(Wan.datacenters)) == 2 for one in (first, second)])
 
         server = {"server": True, "bootstrap_expect": 1, "bind_wan": "127.0.0.1:0"}
         server["gossip_wan"] = rumor.Config.local()
@@ -47,25 +48,28 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         agent = await start("c1", "dc1", join=[first.address])
         await eventually(has_both)
         policy = Policy(str(uuid4()), "gpus", '{"feature": {"gpus": {"policy": "write"}}}')
-        for command in (SetPolicy(policy), SetToken(Token(str(uuid4()), "ml", policies=["gpus"]))):
-            assert (await first.ask(ChangeAccess(command, acl_token="root"))).ok
+        root = first.with_token("root")
+        await root.do(Tokens.set_policy, policy)
+        await root.do(Tokens.set_token, Token(str(uuid4()), "ml", policies=["gpus"]))
         files = issue("user.dc1.catalog")
         trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
-        user = await stack.enter_async_context(connect_node(agent.address, trust=trust))
+        user = await stack.enter_async_context(connect(agent.address, Gpus, trust=trust))
         here, there = user.with_token("ml"), user.with_token("ml").at("dc2")
 
-        await stack.enter_async_context(second.with_token("ml").keep(WORKERS, Worker("s2", "h100")))
-        free = there.watch(Workers(free="h100"))
+        await stack.enter_async_context(
+            second.with_token("ml").keep(Gpus.offer, Worker("s2", "h100"))
+        )
+        free = there.watch(Gpus.free, "h100")
         assert await anext(free) == (Worker("s2", "h100"),)
-        assert await there.do(Claim("h100", "training")) == Worker("s2", "h100", "training")
+        assert await there.do(Gpus.claim, "h100", "training") == Worker("s2", "h100", "training")
 
         with trio.fail_after(40):
             assert await anext(free) == ()
-        assert await here.read(Workers()) == ()
+        assert await here.read(Gpus.listed) == ()
         for anonymous in (user, user.at("dc2")):
-            with pytest.raises(PermissionDenied, match="'feature:read' on \"gpus\""):
-                await anonymous.read(Workers())
-            with pytest.raises(PermissionDenied, match="'feature:write' on \"gpus\""):
-                await anonymous.do(Claim("h100", "mining"))
+            with pytest.raises(PermissionDenied, match="'gpus:read'"):
+                await anonymous.read(Gpus.listed)
+            with pytest.raises(PermissionDenied, match="'gpus:write'"):
+                await anonymous.do(Gpus.claim, "h100", "mining")
         with pytest.raises(Unavailable, match="requires TLS"):
-            await stack.enter_async_context(connect_node(agent.address))
+            await stack.enter_async_context(connect(agent.address, Gpus))

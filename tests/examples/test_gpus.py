@@ -1,4 +1,4 @@
-"""`examples/gpus.py` is a whole registry on the kernel alone."""
+"""`examples/gpus.py` is a whole registry in one class."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ import catalog
 from catalog import Refused
 from catalog.testing import open_cluster
 from examples import gpus
-from examples.gpus import GPUS, Claim, Worker, Workers, stay_listed
+from examples.gpus import Gpus, Worker, stay_listed
 
 EXAMPLE = Path(gpus.__file__)
 
 RUN_A_WORKER = """
 import asyncio, sys
 from catalog import AgentConfig
-from catalog.aio import connect_node, open_node
-from examples.gpus import GPUS, Claim, Workers, main
+from catalog.aio import connect, open_catalog
+from examples.gpus import Gpus, main
 
 async def run():
-    async with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
-        async with connect_node(server.address) as client, asyncio.TaskGroup() as tasks:
+    async with open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), Gpus()) as server:
+        async with connect(server.address, Gpus) as client, asyncio.TaskGroup() as tasks:
             worker = tasks.create_task(main("w", "127.0.0.1:0", server.address, "h100"))
-            async for free in client.watch(Workers(free="h100")):
+            async for free in client.watch(Gpus.free, "h100"):
                 if free:
                     break
-            assert "w" == (await client.do(Claim("h100", "train"))).name
+            assert "w" == (await client.do(Gpus.claim, "h100", "train")).name
             worker.cancel()
 
 asyncio.run(run())
@@ -42,12 +42,12 @@ print(*sorted(sys.modules))
 RUN_IN_A_THREAD = """
 import sys
 from catalog import AgentConfig
-from catalog.blocking import connect_node, open_node
-from examples.gpus import GPUS, WORKERS, Claim, Worker
+from catalog.blocking import connect, open_catalog
+from examples.gpus import Gpus, Worker
 
-with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
-    with connect_node(server.address) as client, client.keep(WORKERS, Worker("w", "h100")):
-        assert "w" == client.do(Claim("h100", "train")).name
+with open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), Gpus()) as server:
+    with connect(server.address, Gpus) as client, client.keep(Gpus.offer, Worker("w", "h100")):
+        assert "w" == client.do(Gpus.claim, "h100", "train").name
 print(*sorted(sys.modules))
 """
 
@@ -82,23 +82,23 @@ def test_a_process_that_runs_it_loads_no_feature(program):
 
 async def test_a_claim_survives_the_leader(autojump_clock):
     """The next leader refuses to give the same worker to another job."""
-    async with open_cluster(GPUS) as cluster:
+    async with open_cluster(Gpus) as cluster:
         worker = await cluster.start("c1")
         worker.nursery.start_soon(stay_listed, worker, Worker("c1", "h100"))
         await trio.sleep(3)
-        assert Worker("c1", "h100", "train") == await worker.do(Claim("h100", "train"))
+        assert Worker("c1", "h100", "train") == await worker.do(Gpus.claim, "h100", "train")
 
         await cluster.crash((await cluster.leader()).name)
         leader = await cluster.leader()
 
         with pytest.raises(Refused, match="no h100 is free"):
-            await leader.do(Claim("h100", "serve"))
+            await leader.do(Gpus.claim, "h100", "serve")
 
 
 async def test_the_leader_removes_a_failed_worker(autojump_clock):
     """A watch on another node sees the worker come and go."""
-    async with open_cluster(GPUS) as cluster:
-        watch = (await cluster.start("s1")).watch(Workers())
+    async with open_cluster(Gpus) as cluster:
+        watch = (await cluster.start("s1")).watch(Gpus.listed)
         assert () == await anext(watch)
 
         worker = await cluster.start("c1")

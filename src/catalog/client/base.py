@@ -8,12 +8,15 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from copy import copy
 from random import Random
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
 import trio
 
+from catalog.client.keep import ExclusiveRow, KeepCommand, KeptRow
+from catalog.config.agent import DATACENTER
 from catalog.port.offers import AgentCall, Method, call_of
 from catalog.registry.calls import Reply
 from catalog.servers.options import ReadOptions
@@ -58,6 +61,8 @@ class BaseCatalog:
         Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
         raise `NoPath` if no server there is known or can be reached.
         """
+        if not isinstance(datacenter, str) or (datacenter and not DATACENTER.fullmatch(datacenter)):
+            raise ValueError(f"{datacenter!r:.100} is not the name of a data centre")
         other = copy(self)
         other._datacenter = datacenter  # noqa: SLF001 - its own class
         return other
@@ -114,6 +119,30 @@ class BaseCatalog:
     ) -> Reply[T]:
         """Read with Consul's options: stale, cached, or waiting until the index has risen."""
         return await self._servers.query(options, query, *args, **kwargs)
+
+    def keep(
+        self, command: KeepCommand[T], row: T, *, exclusive: bool = False
+    ) -> AbstractAsyncContextManager[KeptRow[T]]:
+        """Write a row of a `KeptTable`, renew it while the block runs, and remove it at the end.
+
+        async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
+            await serve()
+
+        The command gets the row and a `Holder`, and passes both to `KeptTable.hold`. The block
+        begins when it has done so; until then it waits, and logs why. It outlasts any outage, and
+        writes the row again if that is gone; `kept.lost` says whether it may be. Blocks with the
+        same key share the row, as the workers of a web server do: each writes it at its start, and
+        the last one removes it.
+
+        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
+
+        Raises:
+            Refused: the command has refused the row.
+            RowLost: an exclusive block was cancelled, because its row may be gone.
+
+        """
+        kept = (ExclusiveRow if exclusive else KeptRow)(lambda: self._servers, command, row)
+        return kept.block(self.nursery, self.random)
 
     async def call(self, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a method that the agent itself offers, such as those in `catalog.operator`."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
-from catalog.errors import SessionLost
 from catalog.client.locks import Held, Lease, LiveSession
+from catalog.errors import SessionLost
 from catalog.registry.keys.values import FencingToken
 from quorumkit.bridge.callers import C, Facade
 
@@ -47,5 +47,5 @@ class SessionFacade(LeaseFacade[C, LiveSession]):
 
     @property
     def id(self) -> str:
-        """The session's ID, for `Acquire` and `Release`."""
+        """The session's ID, for `acquire` and `release`."""
         return self.inner.id

@@ -1,9 +1,8 @@
 """Sessions that are kept alive, and the locks, semaphores and elections that depend on them.
 
-A session is renewed as long as its `with` block runs. The servers
-end it no earlier than its TTL after the last renewal. So the owner counts from the moment at which
-it *sent* the last renewal that succeeded. One TTL later the session may have ended, and the block
-is cancelled with `SessionLost` (Chubby's session lease, Burrows 2006, section 2.8).
+A session is renewed as long as its `with` block runs. One TTL after the last successful renewal was
+sent, the session may have ended, and the block is cancelled with `SessionLost`; see
+`catalog.client.renewal`.
 
 Locks are keys that a session holds:
 
@@ -23,57 +22,38 @@ and one of them gets it. There is no queue.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from logging import DEBUG, INFO
-from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
-from attrs import evolve, frozen
 
-from catalog.members import Info
-from catalog.errors import CatalogError, Indeterminate, SessionLost, Unavailable
-from catalog.features.kv.commands import (
-    LOCK_DELAYED,
-    LOCKED,
-    Acquire,
-    ExpectHolder,
-    PutKey,
-    Release,
-)
-from catalog.features.kv.queries import Get, Items
-from catalog.registry.keys.values import FencingToken, KeyValue
-from catalog.features.services.commands import UNKNOWN_CHECK, UNKNOWN_NODE
-from catalog.features.sessions.table import (
-    CHECK_CRITICAL,
-    UNKNOWN_SESSION,
-    CreateSession,
-    DestroySession,
-    RenewSession,
-)
-from catalog.registry.sessions.values import SessionRecord
+from catalog.client.base import BaseCatalog
+from catalog.client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, Renewal
+from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
 from catalog.log import log_event
-from catalog.rpc.request import Ask, Consistency
-from catalog.store.command import Applied, Refused
-from catalog.store.query import QueryRequest
-from catalog.registry.transactions import Transaction
-from catalog.store.write import Write
+from catalog.registry.calls import Reply
+from catalog.registry.keys.part import LOCK_DELAYED, LOCKED, Keys
+from catalog.registry.keys.values import FencingToken, KeyValue, check_write
+from catalog.registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE
+from catalog.registry.sessions.part import CHECK_CRITICAL, UNKNOWN_SESSION, Sessions
+from catalog.registry.sessions.values import SessionRecord
+from catalog.registry.steps import ExpectHolder, PutKey
+from catalog.registry.transactions import Transactions
+from catalog.servers.options import CURRENT, Consistency, ReadOptions
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
 
+T = TypeVar("T")
+
 RENEW_SHARE: Final = 1 / 3
 """Part of its TTL after which a session is renewed: two renewals may fail."""
-RETRY_SHARE: Final = 1 / 20
-"""Part of its TTL after which a failed renewal is repeated."""
-RELEASE_SECONDS: Final = 2.0
-"""The time that a block may take to release a key, and again to end its session."""
 SETTLE_SECONDS: Final = 5.0
 """The time to wait for a session's node or checks, whose agent may just be starting."""
 WAIT_SECONDS: Final = 60.0
 """Duration of one blocking query."""
-PAUSE_SECONDS: Final = (0.05, 2.0)
-"""The first and the longest pause after an error, and during a lock-delay."""
 SLOTS_MAX: Final = 1024
 """Size of a semaphore."""
 
@@ -81,25 +61,11 @@ TEMPORARY: Final = (UNKNOWN_NODE, UNKNOWN_CHECK, CHECK_CRITICAL)
 """Refusals of a session that end once its agent has started."""
 
 
-@frozen
-class ClientContext:
-    """The parts of a client that sessions and locks use."""
-
-    ask: Ask
-    nursery: trio.Nursery
-    """The nursery for the tasks that renew sessions and watch keys."""
-    random: Random
-
-    def pauses(self) -> Iterator[float]:
-        """Yield the seconds to wait between attempts."""
-        return pauses(*PAUSE_SECONDS, self.random)
-
-
 class Lease:
     """A session or lock that the servers can revoke before its `with` block ends."""
 
-    def __init__(self, client: ClientContext) -> None:
-        self._client = client
+    def __init__(self, catalog: BaseCatalog) -> None:
+        self._catalog = catalog
         self._scope = trio.CancelScope()
         self._lost = ""
         self._ended = self._completed = False
@@ -142,12 +108,13 @@ class Lease:
 class LiveSession(Lease):
     """A session that is renewed as long as its block runs; made by `Catalog.session`."""
 
-    def __init__(self, client: ClientContext, session: SessionRecord, *, ttl: float) -> None:
-        super().__init__(client)
+    def __init__(self, catalog: BaseCatalog, session: SessionRecord) -> None:
+        super().__init__(catalog)
         self.session = session
-        self._ttl = ttl
-        self._alive_until = 0.0
-        """The servers do not end the session before this time."""
+        assert session.ttl is not None, "without a TTL it would outlive its owner"
+        self._ttl = session.ttl
+        self._alive = trio.CancelScope()
+        """The servers do not end the session before its deadline."""
         self._clock = trio.lowlevel.current_clock()
         self._reserved: set[str] = set()
         """Keys that a task holds, acquires or releases."""
@@ -156,17 +123,17 @@ class LiveSession(Lease):
 
     @property
     def id(self) -> str:
-        """The session's ID, for `Acquire` and `Release`."""
+        """The session's ID, for `acquire` and `release`."""
         return self.session.id
 
     def _is_certain(self) -> bool:
-        return super()._is_certain() and self._clock.current_time() < self._alive_until
+        return super()._is_certain() and self._clock.current_time() < self._alive.deadline
 
     @asynccontextmanager
     async def lock(self, key: str, value: bytes = b"") -> AsyncIterator[Held]:
         """Hold a key during the block; wait until it is free. See `Catalog.lock`."""
-        held = Held(self._client, self, value)
-        async with held._holding([key], Get(key)):  # noqa: SLF001 - both classes belong together
+        held = Held(self._catalog, self, value)
+        async with held._holding([key], Keys.get, key):  # noqa: SLF001 - both classes belong together
             yield held
 
     @asynccontextmanager
@@ -175,8 +142,8 @@ class LiveSession(Lease):
         if not 0 < limit <= SLOTS_MAX:
             raise ValueError(f"a semaphore has 1 to {SLOTS_MAX} slots, not {limit}")
         keys = [f"{prefix}/{number}" for number in range(limit)]
-        held = Held(self._client, self, value)
-        async with held._holding(keys, Items(f"{prefix}/")):  # noqa: SLF001 - as above
+        held = Held(self._catalog, self, value)
+        async with held._holding(keys, Keys.items, f"{prefix}/"):  # noqa: SLF001 - as above
             yield held
 
     def reserve(self, key: str, entry: KeyValue | None) -> bool:
@@ -192,98 +159,75 @@ class LiveSession(Lease):
         for scope in self._waiting:
             scope.cancel()
 
-    async def wait_news(self, query: QueryRequest[Any]) -> None:
+    async def wait_news(self, query: Callable[..., Reply[Any]], name: str, after: int) -> None:
         """Wait until a blocking query returns, or another task gives a key back."""
         with trio.CancelScope() as scope:
             self._waiting.add(scope)
             try:
-                await self._client.ask(query)
+                await self._catalog.query(ReadOptions(after=after, wait=WAIT_SECONDS), query, name)
             finally:
                 self._waiting.remove(scope)
 
-    async def create(self) -> None:
-        """Create the session at the servers.
+    @asynccontextmanager
+    async def block(self) -> AsyncIterator[LiveSession]:
+        """Create the session, and keep it alive during a block."""
+        try:
+            sent = await self._create()
+            async with background_task(self._catalog.nursery, partial(self._keep, sent)):
+                with self._revocable():
+                    yield self
+        finally:
+            if not self.lost:
+                await self._end()
 
-        Raises:
-            Refused: the node or one of the session's checks is unknown or critical.
-
-        """
-        pause = self._client.pauses()
+    async def _create(self) -> float:
+        """Create the session at the servers; return the time at which that was sent."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
         give_up = trio.current_time() + SETTLE_SECONDS
         while True:
-            self._alive_until = trio.current_time() + self._ttl
-            applied = await self._client.ask(Write(CreateSession(self.session)))
-            if applied.ok:
-                return
-            if applied.refusal not in TEMPORARY or trio.current_time() >= give_up:
-                raise Refused(applied)
-            await trio.sleep(next(pause))
+            self._extend(sent := trio.current_time())
+            try:
+                await self._catalog.do(Sessions.create, self.session)
+            except Refused as refused:
+                if refused.code not in TEMPORARY or trio.current_time() >= give_up:
+                    raise
+                await trio.sleep(next(pause))
+            else:
+                return sent
 
-    async def keep(self) -> None:
+    def _extend(self, sent: float) -> None:
+        self._alive.deadline = sent + self._ttl
+
+    async def _keep(self, sent: float) -> None:
         """Renew the session until it is lost."""
-        has_overslept = True
+        name, why = f"session {self.id}", "is not renewed any more: its connection has ended"
+        renew = partial(self._catalog.do, Sessions.renew, self.id)
+        renewal = Renewal(name, renew, self._extend, RENEW_SHARE)
         try:
-            while (now := trio.current_time()) < self._alive_until:
-                try:
-                    with trio.move_on_at(self._alive_until):
-                        found = await self._client.ask(RenewSession(self.id))
-                        if found is None:
-                            self.lose(f"session {self.id} has ended at the servers")
-                            return
-                        self._alive_until = now + self._ttl
-                    due = now + self._ttl * RENEW_SHARE
-                except CatalogError as error:
-                    text = "session %(session)s was not renewed: %(error)s"
-                    log_event(INFO, "session_not_renewed", text, session=self.id, error=str(error))
-                    due = trio.current_time() + self._ttl * RETRY_SHARE
-                wake = min(max(due, trio.current_time()), self._alive_until)
-                await trio.sleep_until(wake)
-                has_overslept = trio.current_time() - wake > self._ttl * RETRY_SHARE
-            why = f"session {self.id} could not be renewed for {self._ttl:g} s"
-            if has_overslept:
-                why += ", because this process was paused or busy. A longer `ttl=` outlasts that"
-            self.lose(why)
-        except trio.Cancelled:
-            self.lose(f"session {self.id} is not renewed any more: its connection has ended")
-            raise
+            with self._alive:
+                await renewal.run(self._ttl, sent)
+            why = "has ended at the servers"
+            if self._alive.cancelled_caught:
+                why = f"could not be renewed for {self._ttl:g} s"
+                why += f", because {PAUSED}" if renewal.problem == PAUSED else ""
+        finally:
+            self.lose(f"{name} {why}")
 
-    async def end(self) -> None:
+    async def _end(self) -> None:
         """End the session at the servers; after an error it ends with its TTL."""
         with trio.move_on_after(RELEASE_SECONDS, shield=True):
             try:
-                await self._client.ask(Write(DestroySession(self.id)))
+                await self._catalog.do(Sessions.destroy, self.id)
             except CatalogError as error:
                 text = "session %(session)s ends with its TTL: %(error)s"
                 log_event(INFO, "session_not_ended", text, session=self.id, error=str(error))
 
 
-@asynccontextmanager
-async def open_session(client: ClientContext, wanted: SessionRecord) -> AsyncIterator[LiveSession]:
-    """Keep a session alive during the block.
-
-    Args:
-        client: see `ClientContext`.
-        wanted: the session; its node is replaced by that of the agent.
-
-    """
-    assert wanted.ttl is not None, "without a TTL it would outlive its owner"
-    info = await client.ask(Info())
-    live = LiveSession(client, evolve(wanted, node=info.name), ttl=wanted.ttl)
-    try:
-        await live.create()
-        async with background_task(client.nursery, live.keep):
-            with live._revocable():  # noqa: SLF001 - this function is part of the class
-                yield live
-    finally:
-        if not live.lost:
-            await live.end()
-
-
 class Held(Lease):
     """A key that a session of this program holds."""
 
-    def __init__(self, client: ClientContext, session: LiveSession, value: bytes) -> None:
-        super().__init__(client)
+    def __init__(self, catalog: BaseCatalog, session: LiveSession, value: bytes) -> None:
+        super().__init__(catalog)
         self.key = ""
         """Empty until a key is reserved."""
         self.session = session
@@ -314,97 +258,96 @@ class Held(Lease):
 
         """
         steps = (ExpectHolder(self.key, self.session.id), PutKey(self.key, value))
-        applied = await self._client.ask(Write(Transaction(steps)))
-        if not applied.ok:
-            self.lose(f"key {self.key!r} is not held any more: {applied.detail}")
+        outcome = await self._catalog.do(Transactions.apply, steps)
+        if not outcome.ok:
+            self.lose(f"key {self.key!r} is not held any more: {outcome.detail}")
             raise SessionLost(self.lost)
         self.value = value
-        return applied.index
+        return outcome.index
 
     @asynccontextmanager
-    async def _holding(self, keys: Sequence[str], query: QueryRequest[Any]) -> AsyncIterator[None]:
-        """Hold one of these keys during the block; `query` reads all of them."""
+    async def _holding(
+        self, keys: Sequence[str], query: Callable[..., Reply[Any]], name: str
+    ) -> AsyncIterator[None]:
+        """Hold one of these keys during the block; the query for `name` reads all of them."""
+        check_write(keys[-1], self.value, 0)
         try:
-            await self._acquire_any(keys, query)
-            async with background_task(self._client.nursery, self._watch):
+            await self._until_answered(partial(self._acquire_any, keys, query, name))
+            async with background_task(self._catalog.nursery, self._watch):
                 with self._revocable():
                     yield
         finally:
             if self.key:
                 await self._release()
 
-    async def _acquire_any(self, keys: Sequence[str], query: QueryRequest[Any]) -> None:
-        """Wait until this task holds one of the keys."""
-        pause = self._client.pauses()
+    async def _until_answered(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a call through outages. Only the loss of the session ends that."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
         while True:
             try:
-                reply = await self._client.ask(query)
-                found = reply.value if isinstance(reply.value, tuple) else (reply.value,)
-                entries = {entry.key: entry for entry in found if entry is not None}
-                delayed = False
-                for key in self._client.random.sample(keys, len(keys)):
-                    if self.session.reserve(key, entries.get(key)):
-                        self.key = key
-                        refusal = await self._acquire(key)
-                        if refusal is None:
-                            return
-                        self.key = ""
-                        self.session.give_back(key)
-                        delayed = delayed or refusal == LOCK_DELAYED
-                if delayed:
-                    await trio.sleep(next(pause))
-                else:
-                    news = evolve(query, after=reply.index, wait=WAIT_SECONDS)
-                    await self.session.wait_news(news)
+                return await call()
             except (Unavailable, Indeterminate) as error:
                 text = "still waiting for a lock: %(error)s"
                 log_event(DEBUG, "lock_waits", text, error=str(error))
                 await trio.sleep(next(pause))
 
-    async def _acquire(self, key: str) -> str | None:
-        """Acquire a key; return why it is not free, if so.
+    async def _acquire_any(
+        self, keys: Sequence[str], query: Callable[..., Reply[Any]], name: str
+    ) -> None:
+        """Wait until this task holds one of the keys."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
+        while True:
+            reply = await self._catalog.query(CURRENT, query, name)
+            found = reply.value if isinstance(reply.value, tuple) else (reply.value,)
+            entries: dict[str, KeyValue] = {one.key: one for one in found if one is not None}
+            delayed = False
+            for key in self._catalog.random.sample(keys, len(keys)):
+                if self.session.reserve(key, entries.get(key)):
+                    self.key = key
+                    if (refusal := await self._acquire()) is None:
+                        return
+                    self.key = ""
+                    self.session.give_back(key)
+                    delayed = delayed or refusal == LOCK_DELAYED
+            if delayed:
+                await trio.sleep(next(pause))
+            else:
+                await self.session.wait_news(query, name, reply.index)
+
+    async def _acquire(self) -> str | None:
+        """Acquire the reserved key; return why it is not free, if so.
 
         After an error the outcome is unknown. Acquiring a key again has no further effect, so the
-        request is repeated until there is an answer.
+        command is repeated until there is an answer.
         """
-        pause = self._client.pauses()
-        while True:
-            try:
-                command = Acquire(key, self.value, self.session.id)
-                applied: Applied = await self._client.ask(Write(command))
-            except (Unavailable, Indeterminate) as error:
-                text = "acquiring key %(key)s again: %(error)s"
-                log_event(DEBUG, "acquire_repeated", text, key=key, error=str(error))
-                await trio.sleep(next(pause))
-                continue
-            if applied.ok:
-                (entry,) = applied.values
-                assert isinstance(entry, KeyValue), "acquiring a key returns it"
-                self._token, self._index = entry.token, applied.index
-                return None
-            if applied.refusal == UNKNOWN_SESSION:
+        acquire = partial(self._catalog.do, Keys.acquire, self.key, self.value, self.session.id)
+        try:
+            entry = await self._until_answered(acquire)
+        except Refused as refused:
+            if refused.code == UNKNOWN_SESSION:
                 self.session.lose(f"session {self.session.id} has ended at the servers")
-                raise SessionLost(self.session.lost)
-            if applied.refusal not in (LOCKED, LOCK_DELAYED):
-                raise Refused(applied)
-            return applied.refusal
+                raise SessionLost(self.session.lost) from None
+            if refused.code not in (LOCKED, LOCK_DELAYED):
+                raise
+            return refused.code
+        self._token, self._index = entry.token, entry.modify_index
+        return None
 
     async def _watch(self) -> None:
         """Detect the loss of the key, for example because another client deleted it."""
         while True:
-            query = Get(
-                self.key, after=self._index, wait=WAIT_SECONDS, consistency=Consistency.STALE
-            )
+            options = ReadOptions(Consistency.STALE, after=self._index, wait=WAIT_SECONDS)
             try:
-                reply = await self._client.ask(query)
+                reply = await self._catalog.query(options, Keys.get, self.key)
             except CatalogError:
                 await trio.sleep(PAUSE_SECONDS[1])
                 continue
-            if reply.index > self._index:
-                self._index = reply.index
-                if reply.value is None or reply.value.token != self.token:
-                    self.lose(f"key {self.key!r} was taken away from session {self.session.id}")
-                    return
+            if reply.index < self._index:  # this server has not applied the acquisition yet
+                await trio.sleep(PAUSE_SECONDS[0])
+            elif reply.value is None or reply.value.token != self.token:
+                self.lose(f"key {self.key!r} was taken away from session {self.session.id}")
+                return
+            self._index = max(self._index, reply.index)
 
     async def _release(self) -> None:
         """Release the key; if that takes long, the block does not wait for it."""
@@ -412,15 +355,15 @@ class Held(Lease):
             await self._release_until_answered()
             return
         with suppress(RuntimeError):  # the client is closing, and ends the session
-            self._client.nursery.start_soon(self._release_until_answered)
+            self._catalog.nursery.start_soon(self._release_until_answered)
 
     async def _release_until_answered(self) -> None:
         """Release the key while its session lives, and only then let other tasks have it."""
-        pause = self._client.pauses()
-        command = Release(self.key, self.value, self.session.id)
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
         while not self.lost and not self.session._ended:  # noqa: SLF001 - a class of this module
             try:
-                await self._client.ask(Write(command))
+                with suppress(Refused):  # it is released already
+                    await self._catalog.do(Keys.release, self.key, self.value, self.session.id)
                 break
             except CatalogError as error:
                 text = "releasing key %(key)s again: %(error)s"

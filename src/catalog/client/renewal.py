@@ -1,26 +1,61 @@
-"""The renewal of sessions, which are rows with a time to live."""
+"""The loop that renews a session or a kept row.
+
+The servers end a lease no sooner than its time to live after they have received the last renewal.
+So its holder counts from the moment at which it *sent* the last one that succeeded (Chubby's
+session lease; Burrows 2006, section 2.8).
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from logging import INFO
+from typing import Final
 
-from catalog.features.sessions.table import SESSION_TABLE, RenewSession
-from catalog.registry.sessions.values import SessionRecord
-from catalog.node.part import Part
-from catalog.rpc.request import answers
+import trio
+from attrs import define
 
-if TYPE_CHECKING:
-    from catalog.node.server import RunningServer
+from catalog.errors import CatalogError
+from catalog.log import log_event
+
+RETRY_SHARE: Final = 1 / 20
+"""The part of the time to live after which a failed renewal is repeated."""
+PAUSE_SECONDS: Final = (0.05, 2.0)
+"""The first and the longest pause between two attempts to get a lock or a row."""
+RELEASE_SECONDS: Final = 2.0
+"""The time that the end of a block waits for a release. Otherwise the lease expires."""
+PAUSED: Final = "this process was paused or busy. A longer `ttl=` outlasts that"
+"""The reason for a late renewal if no request has failed."""
 
 
-class Renewal(Part):
-    """Renews sessions with their own permissions, and returns them as Consul does."""
+@define
+class Renewal:
+    """Renews one lease."""
 
-    def __init__(self, server: RunningServer) -> None:
-        self._server = server
+    _name: str
+    _renew: Callable[[], Awaitable[object]]
+    """Sends one renewal. Its result is false if the lease has ended."""
+    _extend: Callable[[float], None]
+    """Gets the time at which a successful renewal was sent."""
+    _share: float
+    """The part of the time to live after which the lease is renewed."""
+    problem: str = PAUSED
+    """Why the latest renewal has not succeeded."""
 
-    @answers(RenewSession)
-    async def renew(self, request: RenewSession) -> SessionRecord | None:
-        """Keep a session alive for another TTL; `None`: it is unknown or has expired."""
-        is_renewed = await self._server.expiry.renew(SESSION_TABLE, request.session)
-        return self._server.db[SESSION_TABLE].get(request.session) if is_renewed else None
+    async def run(self, ttl: float, sent: float) -> None:
+        """Renew a lease that was asked for at `sent`, until the servers say that it has ended."""
+        due, self.problem = sent + self._share * ttl, PAUSED
+        while True:
+            await trio.sleep_until(due)
+            sent = trio.current_time()
+            if self.problem == PAUSED:
+                self.problem = "no leader has answered"
+            try:
+                if not await self._renew():
+                    return
+            except CatalogError as error:
+                due, self.problem = trio.current_time() + RETRY_SHARE * ttl, str(error)
+                text = "%(lease)s was not renewed: %(error)s"
+                log_event(INFO, "not_renewed", text, lease=self._name, error=self.problem)
+            else:
+                due, self.problem = sent + self._share * ttl, PAUSED
+                self._extend(sent)

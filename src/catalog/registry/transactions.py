@@ -1,146 +1,154 @@
-"""Batches and transactions: several commands in one log entry.
+"""Transactions: several steps in one log entry, of which all are carried out or none.
 
-The commands are carried out in order, and each sees the effects of earlier ones. Readers see the
-effects of none of them, or of all.
+The steps run in order, and each sees the effects of earlier ones; see `catalog.registry.steps`.
 """
 
 from __future__ import annotations
 
-from abc import abstractmethod
-from collections.abc import Iterable
-from typing import Any, ClassVar, Final, Protocol
+from collections.abc import Sequence
+from typing import Final
 
-from attrs import field, frozen
+from attrs import define, frozen
 
-from catalog.unchecked import evolve_unchecked
-from catalog.store.command import Applied, Command, Refusal
+import quorum
+from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
+from catalog.needs import Need, needs
+from catalog.registry.calls import caller, now, registry
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.steps import Step, Value
 
-BATCH_COMMANDS_MAX: Final = 128
-"""The number of commands in a batch, or steps in a transaction; as in Consul."""
+STEPS_MAX: Final = 128
+"""The number of steps in a transaction; as in Consul."""
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
-"""The size limit for the results of one entry.
+"""The size limit for the keys that one transaction reads.
 
 The read that exceeds it still succeeds, and later reads fail. So a transaction with many reads
 cannot make an arbitrarily large result.
 """
 
 
-def _tuple(value: Iterable[Command[Any]]) -> tuple[Command[Any], ...]:
-    return tuple(value)
+@frozen
+class StepOutcome:
+    """The outcome of one step."""
 
-
-class Executor(Protocol):
-    """The part of the store with which a batch or a transaction carries out its commands."""
-
-    applied: int
-    in_transaction: bool
-
-    def attempt(self, command: Command[Any]) -> Applied:
-        """Carry out a single command with its triggers. If it is refused, undo its changes."""
-
-    def undo(self) -> None:
-        """Undo the current entry."""
-
-
-class Compound(Command[tuple[Any, ...]]):
-    """A command that consists of others. Its result has the results of all of them."""
-
-    __slots__ = ()
-
-    FIELD: ClassVar[str]
-    """The name of the field with the parts."""
-
-    def __attrs_post_init__(self) -> None:
-        whole, count = f"a {type(self).__name__.lower()}", len(self.parts)
-        if not 0 < count <= BATCH_COMMANDS_MAX:
-            raise ValueError(f"{whole} has 1 to {BATCH_COMMANDS_MAX} {self.FIELD}, not {count}")
-        for one in self.parts:
-            if not isinstance(one, Command) or isinstance(one, Compound):
-                raise TypeError(f"{whole} cannot contain {one!r}, only single commands")
+    values: tuple[Value, ...] = ()
+    """What it has read or written, as far as the caller may see it; none if any step has failed."""
+    code: str = ""
+    """The reason for its refusal, such as "conflict"; empty if it was not refused."""
+    detail: str = ""
 
     @property
-    def parts(self) -> tuple[Command[Any], ...]:
-        """The commands, in order."""
-        parts: tuple[Command[Any], ...] = getattr(self, self.FIELD)
-        return parts
-
-    @property
-    def reads_only(self) -> bool:  # type: ignore[override]
-        """True if no part changes anything."""
-        return all(one.reads_only for one in self.parts)
-
-    @abstractmethod
-    def run(self, db: Executor) -> Applied:
-        """Carry out the parts, and return the outcome."""
-
-    def attempt_all(self, db: Executor) -> tuple[Applied, ...]:
-        """Try each part, also after a refusal, so that the caller learns of all problems."""
-        outcomes, size = [], 0
-        for command in self.parts:
-            if size > RESULT_BYTES_MAX and command.reads_only:
-                text = f"a transaction returns at most {RESULT_BYTES_MAX} bytes"
-                outcome = Applied(db.applied, Refusal.TOO_LARGE, text)
-            else:
-                outcome = db.attempt(command)
-            if outcome.value is not None:
-                size += command.result_bytes(outcome.value)
-            outcomes.append(outcome)
-        return tuple(outcomes)
+    def ok(self) -> bool:
+        """True if this step was not refused."""
+        return not self.code
 
 
 @frozen
-class Batch(Compound):
-    """Several independent commands. A refused one neither undoes nor stops the others."""
+class Outcome:
+    """The outcome of a transaction."""
 
-    FIELD: ClassVar[str] = "commands"
+    index: int
+    """Reads at this index or later see its effect."""
+    parts: tuple[StepOutcome, ...]
 
-    commands: tuple[Command[Any], ...] = field(converter=_tuple)
+    @property
+    def ok(self) -> bool:
+        """True if all steps were carried out; otherwise none was."""
+        return not self.code
 
-    def run(self, db: Executor) -> Applied:
-        """See `Compound.run`."""
-        parts = self.attempt_all(db)
-        for number, part in enumerate(parts, 1):
-            if not part.ok:
-                detail = f"command {number} of {len(parts)}: {part.detail}"
-                return Applied(db.applied, part.refusal, detail, parts)
-        return Applied(db.applied, parts=parts)
+    @property
+    def code(self) -> str:
+        """The code of the first refusal, if there is one."""
+        return next((part.code for part in self.parts if part.code), "")
+
+    @property
+    def detail(self) -> str:
+        """An explanation of the first refusal, if there is one."""
+        for number, part in enumerate(self.parts, 1):
+            if part.code:
+                step = f"step {number} of {len(self.parts)}"
+                return f"{step}: {part.detail}; nothing of the transaction was done"
+        return ""
 
 
-@frozen
-class Transaction(Compound):
-    """Several commands that are all carried out, or none of them."""
+class Aborted(Refused, CatalogError):
+    """A step of a transaction was refused, and nothing has changed. `outcome` has each step's."""
 
-    FIELD: ClassVar[str] = "steps"
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__(outcome.detail, outcome.code)
+        self.outcome = outcome
 
-    steps: tuple[Command[Any], ...] = field(converter=_tuple)
 
-    def run(self, db: Executor) -> Applied:
-        """See `Compound.run`."""
-        db.in_transaction = True
+def check_steps(steps: Sequence[Step]) -> None:
+    """Raise `ValueError` for a transaction that is empty or too long."""
+    if not 0 < len(steps) <= STEPS_MAX:
+        raise ValueError(f"a transaction has 1 to {STEPS_MAX} steps, not {len(steps)}")
+
+
+def _needs_of_each(steps: tuple[Step, ...]) -> list[list[Need]]:
+    check_steps(steps)
+    return [step.needs(steps[:number]) for number, step in enumerate(steps)]
+
+
+def _needs_of_all(_self: Transactions, steps: tuple[Step, ...]) -> list[Need]:
+    return [need for each in _needs_of_each(steps) for need in each]
+
+
+@define
+class Transactions:
+    """The part of a registry that runs transactions on its keys, sessions and services."""
+
+    @needs(_needs_of_all)
+    @quorum.command
+    def apply(self, steps: tuple[Step, ...]) -> Outcome:
+        """Carry out all steps, or none."""
         try:
-            parts = self.attempt_all(db)
-        finally:
-            db.in_transaction = False
-        for number, part in enumerate(parts, 1):
-            if not part.ok:
-                db.undo()
-                step = f"step {number} of {len(parts)}"
-                return Applied(
-                    db.applied,
-                    part.refusal,
-                    f"{step}: {part.detail}; nothing of the transaction was done",
-                    tuple(evolve_unchecked(one, value=None) for one in parts),
-                )
-        return Applied(db.applied, parts=parts)
+            return self._apply(steps)
+        except Aborted as aborted:
+            return aborted.outcome
+
+    @needs(_needs_of_all)
+    def read(self, steps: tuple[Step, ...]) -> Outcome:
+        """Like `apply`, without a log entry, for steps that only read."""
+        if not all(step.reads_only for step in steps):
+            raise ValueError("a step of this transaction writes: use `Transactions.apply`")
+        return _attempt(steps, registry().indexes.latest())
+
+    @needs()
+    def denials(self, steps: tuple[Step, ...]) -> Outcome:
+        """Return an outcome that only says which steps the caller may not take."""
+        parts = []
+        for wanted in _needs_of_each(steps):
+            try:
+                caller().require(*wanted)
+                parts.append(StepOutcome())
+            except PermissionDenied as error:
+                parts.append(StepOutcome((), Refusal.DENIED.value, str(error)))
+        return Outcome(0, tuple(parts))
+
+    @quorum.command
+    def _apply(self, steps: tuple[Step, ...]) -> Outcome:
+        """This is a command of its own, so that its exception undoes the steps."""
+        if not (outcome := _attempt(steps, now().index)).ok:
+            raise Aborted(outcome)
+        return outcome
 
 
-def parts_of(command: Command[Any]) -> tuple[Command[Any], ...]:
-    """Return the parts of a batch or transaction, or else the command itself."""
-    return command.parts if isinstance(command, Compound) else (command,)
-
-
-def batches(commands: Iterable[Command[Any]]) -> tuple[Command[Any], ...]:
-    """Return these commands, in order, in as few log entries as the limit permits."""
-    todo = tuple(commands)
-    runs = [todo[at : at + BATCH_COMMANDS_MAX] for at in range(0, len(todo), BATCH_COMMANDS_MAX)]
-    return tuple(run[0] if len(run) == 1 else Batch(run) for run in runs)
+def _attempt(steps: tuple[Step, ...], index: int) -> Outcome:
+    """Try each step, also after a refusal, so that the caller learns of all problems."""
+    check_steps(steps)
+    parts, size, too_large = [], 0, f"a transaction returns at most {RESULT_BYTES_MAX} bytes"
+    for step in steps:
+        if size > RESULT_BYTES_MAX and step.reads_only:
+            parts.append(StepOutcome((), Refusal.TOO_LARGE.value, too_large))
+            continue
+        try:
+            values = step.run()
+        except Refused as refused:
+            parts.append(StepOutcome((), refused.code, refused.detail))
+        else:
+            size += sum(len(it.key) + len(it.value) for it in values if isinstance(it, KeyValue))
+            parts.append(StepOutcome(caller().visible(values) or ()))
+    if not all(part.ok for part in parts):
+        parts = [StepOutcome((), part.code, part.detail) for part in parts]
+    return Outcome(index, tuple(parts))

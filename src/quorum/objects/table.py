@@ -63,14 +63,15 @@ class Table(Generic[K, V]):
         note_read(self, "key", key)
         return self._rows.get(key)
 
-    def where(self, attribute: str, value: Any) -> dict[K, V]:
+    def where(self, attribute: str, value: Any, limit: int | None = None) -> dict[K, V]:
         """Return the rows in which a field or a property has this value, sorted by their keys.
 
         If the attribute is a set, the row is found by each of its members. The first call for an
         attribute reads all rows to build an index, and later ones read only their results.
+        With a `limit`, at most so many rows are returned.
         """
         note_read(self, "where", attribute, value)
-        return {key: self._rows[key] for key in self._index(attribute).get(value, ())}
+        return {key: self._rows[key] for key in self._index(attribute).get(value, [])[:limit]}
 
     def distinct(self, attribute: str) -> list[Any]:
         """Return the sorted values, except None, for which `where` finds any row."""
@@ -93,6 +94,19 @@ class Table(Generic[K, V]):
         low = 0 if start is None else bisect_left(keys, start)
         high = len(keys) if stop is None else bisect_left(keys, stop)
         return {keys[at]: self._rows[keys[at]] for at in range(low, high)[:limit]}
+
+    def starting_with(self, prefix: str) -> dict[K, V]:
+        """Return the rows whose keys, which are text, begin with a prefix, sorted.
+
+        Unlike with `scan`, a watch does not run again for changes of other rows.
+        """
+        note_read(self, "prefix", prefix)
+        with self._indexes.lock:
+            self._indexes.prefix_lengths.add(len(prefix))
+        keys = self._index(_ALL).get(None, [])
+        low = bisect_left(keys, prefix)
+        high = bisect_left(keys, True, lo=low, key=lambda key: not key.startswith(prefix))
+        return {key: self._rows[key] for key in keys[low:high]}
 
     def __getitem__(self, key: K) -> V:
         note_read(self, "key", key)
@@ -139,6 +153,8 @@ class Table(Generic[K, V]):
             try:
                 for attribute in self._indexes.by_attribute:
                     self._update_index(attribute, key, old, new)
+                for length in self._indexes.prefix_lengths:
+                    note_change(self, "prefix", key[:length])
             except Exception:  # noqa: BLE001 - the index's next user gets it, on all servers alike
                 self._indexes.by_attribute.clear()
                 announce(EVERYTHING)
@@ -170,6 +186,8 @@ class _Indexes:
     """The indexes that one table has in this process."""
 
     by_attribute: dict[str, dict[Any, list[Any]]] = field(factory=dict)
+    prefix_lengths: set[int] = field(factory=set)
+    """The lengths of the prefixes for which `starting_with` has been asked."""
     lock: Lock = field(factory=Lock)
     """Commands go on when a slow query is cancelled, but its thread may still build an index."""
 

@@ -25,6 +25,7 @@ from quorum.objects import listeners
 from quorum.objects.as_json import select
 from quorum.objects.listeners import Listener
 from quorum.objects.replicated_object import INLINE_VALUES_MAX, with_sessions
+from quorum.objects.running import Running, context_of
 from quorum.objects.topics import EVERYTHING, noting_reads
 from quorum.testing import open_cluster
 from tests.quorum.calls.test_releases import NAMES, Cluster
@@ -160,6 +161,25 @@ def test_a_table_agrees_with_a_dict_and_reports_each_change(commands):
             assert query(table) == query(deepcopy(table)) == model(rows)
             assert query(table) == result or topics & listener.changed
         assert EVERYTHING not in listener.changed
+
+
+@given(st.sets(st.text("ab/", max_size=3)), st.text("ab/", max_size=3), st.text("ab/", max_size=3))
+def test_a_prefix_finds_its_keys_and_depends_on_no_others(keys, prefix, written):
+    """So a watch of one folder sleeps through the writes to all others."""
+    table, changed = Table(dict.fromkeys(keys, 1)), set()
+    with noting_reads() as read:
+        found = table.starting_with(prefix)
+    context_of(Running(quorum.NOW, changed=changed)).run(table.put, written, 2)
+
+    assert list(found) == sorted(key for key in keys if key.startswith(prefix))
+    assert bool(read & changed) == written.startswith(prefix)
+
+
+def test_a_limit_leaves_the_first_rows_with_a_value():
+    """So a command can ask whether there is any, however many there are."""
+    table = Table(dict.fromkeys("cab", 1))
+
+    assert {"a": 1, "b": 1} == table.where("real", 1, limit=2)
 
 
 def test_an_inner_command_is_undone_alone_also_without_a_server():

@@ -5,29 +5,26 @@ A session can hold a key as a lock. Locks are advisory: any client can write or 
 
 from __future__ import annotations
 
-from typing import Any
+from attrs import frozen
 
-from attrs import Attribute, frozen
-
-from catalog.limits import integer_range
 from catalog.needs import Caller
 
 KEY_CHARS_MAX = 1024
 VALUE_BYTES_MAX = 512 * 1024
 """Size of a key's value; as in Consul."""
-check_flags = integer_range(0, 2**64 - 1, "an unsigned 64-bit int")
 
 
-def check_key(_self: object, _attribute: Attribute[Any], value: object) -> None:
+def check_key(key: object) -> None:
     """Refuse empty or too long keys."""
-    if not isinstance(value, str):
-        raise TypeError(f"a key must be a str, not {value!r}")
-    if not 0 < len(value) <= KEY_CHARS_MAX:
-        raise ValueError(f"a key has 1 to {KEY_CHARS_MAX} characters, not {len(value)}")
+    if not isinstance(key, str):
+        raise TypeError(f"a key must be a str, not {key!r}")
+    if not 0 < len(key) <= KEY_CHARS_MAX:
+        raise ValueError(f"a key has 1 to {KEY_CHARS_MAX} characters, not {len(key)}")
 
 
-def check_value(_self: object, _attribute: Attribute[Any], value: object) -> None:
-    """Refuse values that are too large, or not bytes."""
+def check_write(key: str, value: object, flags: int, cas: int | None = None) -> None:
+    """Refuse the arguments of a write, if one of them is invalid."""
+    check_key(key)
     if not isinstance(value, bytes):
         raise TypeError(f"a value must be bytes, not {type(value).__name__}")
     if len(value) > VALUE_BYTES_MAX:
@@ -35,6 +32,23 @@ def check_value(_self: object, _attribute: Attribute[Any], value: object) -> Non
             f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}; store it elsewhere, "
             f"and write its address to the key"
         )
+    if not 0 <= flags < 2**64:
+        raise ValueError(f"flags must be an unsigned 64-bit int, not {flags!r}")
+    _check_cas(cas)
+
+
+def check_deletion(key: str, cas: int | None, *, recurse: bool) -> None:
+    """Refuse the arguments of a deletion, if one of them is invalid."""
+    if key != "" or not recurse:
+        check_key(key)
+    if recurse and cas is not None:
+        raise ValueError("cas compares one key, recurse deletes many; use one")
+    _check_cas(cas)
+
+
+def _check_cas(cas: int | None) -> None:
+    if cas is not None and cas < 0:
+        raise ValueError(f"cas must be None (always), 0 (if absent) or an index, not {cas!r}")
 
 
 @frozen

@@ -1,35 +1,27 @@
-"""The table of sessions, with its commands and queries.
+"""The sessions, with their commands and queries.
 
-A session ends when it is destroyed (by its owner, or by the leader after its TTL), when its node is
-deregistered, and when one of its checks becomes critical or is deregistered. The triggers of other
-features then release its keys and delete its prepared queries.
+A session ends when it is destroyed, when it is not renewed, when its node is deregistered, and when
+one of its checks becomes critical or is deregistered. Other parts learn of that by the event
+`session_ended`, and release its keys, for example.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from attrs import field, frozen
-from attrs.validators import instance_of
+from attrs import Factory, define
 
+import quorum
+from catalog.errors import Refusal, Refused
+from catalog.needs import WRITE, Need, needs
+from catalog.registry.calls import Reply, announce, now, registry, reply, written
+from catalog.registry.indexes import index_of, note_change, note_end
 from catalog.registry.services.checks import Status
-from catalog.features.services.commands import require_node, unknown_check
-from catalog.features.services.records import own_checks
-from catalog.features.services.table import SERVICE_TABLE
-from catalog.registry.services.values import Instance, NodeView
+from catalog.registry.services.part import Services, unknown_check
 from catalog.registry.sessions.values import SessionRecord
-from catalog.limits import check_name, check_optional_name
-from catalog.needs import FILTERED, WRITE, Need
-from catalog.rpc.request import Answerer, Request, request
+from catalog.registry.timers import Timers
 from catalog.unchecked import evolve_unchecked
-from catalog.store.command import Command, Refusal, Refuse
-from catalog.store.query import QueryRequest
-from catalog.store.table import Table
-
-if TYPE_CHECKING:
-    from catalog.store.content import Store
-
+from quorum.batteries import Table
 
 GRACE_FACTOR: Final = 2.0
 """A session expires after this many TTLs without a renewal, as in Consul: the owner may rely on its
@@ -38,141 +30,107 @@ UNKNOWN_SESSION: Final = "unknown session"
 CHECK_CRITICAL: Final = "check critical"
 """The codes of refusals; the second means that a session would depend on a critical check."""
 
-
-def _check_key(node: str, check_id: str) -> str:
-    return f"{node}\0{check_id}"
-
-
-SESSION_TABLE: Final = Table(
-    "sessions",
-    SessionRecord,
-    "id",
-    {
-        "node": lambda session: [session.node.lower()],
-        "check": lambda session: [_check_key(session.node, one) for one in session.checks],
-    },
-    ttl=lambda session: None if session.ttl is None else GRACE_FACTOR * session.ttl,
-    watch_needs=lambda _index, _value: (),  # each session hides itself
-)
-"""The table of sessions."""
+ANY_SESSION: Final = "sessions"
+"""The topic of the beginning and the end of all sessions. A renewal is no change."""
 
 
-@SESSION_TABLE.on_change_of(SERVICE_TABLE)
-def _end_with_node_or_check(
-    db: Store, old: NodeView | Instance | None, new: NodeView | Instance | None
-) -> None:
-    if old is None:
-        return
-    sessions, node = db[SESSION_TABLE], old.node.name
-    if new is None and node not in db[SERVICE_TABLE].records:
-        groups = [("node", node.lower())]
-    else:
-        groups = [("check", _check_key(node, one)) for one in _lost_checks(old, new)]
-    for group in groups:
-        for session in sessions.where(*group):
-            if session.node == node:
-                sessions.delete(session.id)
+@define
+class Sessions(quorum.Expiring):
+    """The part of a registry that has the sessions. It needs the part `services`."""
 
+    rows: Table[str, SessionRecord] = Factory(Table)
+    timers: Timers = Factory(Timers)
 
-def _lost_checks(old: NodeView | Instance, new: NodeView | Instance | None) -> list[str]:
-    """Return the IDs of the checks that are critical after a change, or that it removed."""
-    after = {state.id: state.status for state in own_checks(new)}
-    critical = [check_id for check_id, status in after.items() if status is Status.CRITICAL]
-    return critical + [state.id for state in own_checks(old) if state.id not in after]
+    @needs()
+    def get(self, session: str) -> Reply[SessionRecord | None]:
+        """Return a session."""
+        row = self.rows.get(session)
+        return reply(row, index_of(f"session/{session}") if row is None else row.modify_index)
 
+    @needs()
+    def all(self, node: str = "") -> Reply[tuple[SessionRecord, ...]]:
+        """Return all sessions, or those of one node, sorted by ID."""
+        rows = self.rows.where("lower_node", node.lower()) if node else self.rows.scan()
+        return reply(tuple(rows.values()), index_of(_topic_of(node) if node else ANY_SESSION))
 
-def require_session(db: Store, session_id: str) -> None:
-    """Raise `Refuse` if a session does not exist."""
-    if db[SESSION_TABLE].get(session_id) is None:
-        raise Refuse(
-            f"invalid session {session_id!r}: it does not exist, or has ended; create another one",
-            UNKNOWN_SESSION,
-        )
+    def _needs_to_create(self, session: SessionRecord) -> Need:
+        """The rules for the node's own spelling count, not those for the sender's."""
+        return Need("session", WRITE, registry().services._spelling(session.node))  # noqa: SLF001 - hidden from clients
 
+    def _needs_to_change(self, session: str) -> list[Need]:
+        row = self.rows.get(session)
+        return [] if row is None else [Need("session", WRITE, row.node)]
 
-def _needs_to_change(db: Store, session_id: str) -> tuple[Need, ...]:
-    session = db[SESSION_TABLE].get(session_id)
-    return () if session is None else (Need("session", WRITE, session.node),)
-
-
-@frozen
-class CreateSession(Command[None]):
-    """Create a session. Its node and checks must exist, and no check may be critical."""
-
-    session: SessionRecord = field(validator=instance_of(SessionRecord))
-
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        session, node = self.session, self.session.node
-        record = require_node(db, node)
+    @needs(_needs_to_create)
+    @quorum.command
+    def create(self, session: SessionRecord) -> int:
+        """Create a session. Its node and checks must exist, and no check may be critical."""
+        services: Services = registry().services
+        node = services.read_node(session.node).node.name
         for check_id in session.checks:
-            state = record.state(check_id)
-            if state is None:
+            state = services.read_check(node, check_id).state
+            if state.id != check_id:  # the session would not end with a check of another spelling
                 raise unknown_check(check_id, node)
             if state.status is Status.CRITICAL:
-                raise Refuse(
+                raise Refused(
                     f"check {check_id!r} on node {node!r} is in critical state: wait until it "
                     f"passes, or create the session without it",
                     CHECK_CRITICAL,
                 )
-        if db[SESSION_TABLE].get(session.id) is not None:
-            raise Refuse(
-                f"session {session.id!r} already exists: choose another ID at random",
-                Refusal.ID_TAKEN,
-            )
-        db[SESSION_TABLE].put(evolve_unchecked(session, node=record.view.node.name))
+        if session.id in self.rows:
+            text = f"session {session.id!r} already exists: choose another ID at random"
+            raise Refused(text, Refusal.ID_TAKEN)
+        self.rows.put(session.id, written(evolve_unchecked(session, node=node), None))
+        self.renew(session.id)
+        note_change(ANY_SESSION, _topic_of(node))
+        return now().index
 
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return (Need("session", WRITE, db[SERVICE_TABLE].node_names.of(self.session.node)),)
+    @needs(_needs_to_change)
+    @quorum.command
+    def renew(self, session: str) -> SessionRecord | None:
+        """Keep a session alive for another TTL, and return it; `None`: it has ended."""
+        row = self.rows.get(session)
+        if row is not None and row.ttl is not None:
+            self.timers.start_lease(session, GRACE_FACTOR * row.ttl)
+        return row
 
+    @needs(_needs_to_change)
+    @quorum.command
+    def destroy(self, session: str) -> int:
+        """End a session; an unknown one is not an error."""
+        if (row := self.rows.pop(session)) is not None:
+            self.timers.stop(session)
+            note_end(f"session/{session}")
+            note_change(ANY_SESSION, _topic_of(row.node))
+            announce("session_ended", row)
+        return now().index
 
-@frozen
-class DestroySession(Command[None]):
-    """End a session; an unknown one is not an error."""
+    def next_expiry(self) -> float | None:
+        """See `quorum.Expiring.next_expiry`."""
+        return self.timers.earliest()
 
-    session: str = field(validator=check_name)
+    def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
+        for session in self.timers.take_due():
+            self.destroy(session)
 
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        db[SESSION_TABLE].delete(self.session)
+    def _on_node_removed(self, node: str) -> None:
+        for session in self.rows.where("node", node):
+            self.destroy(session)
+        note_end(_topic_of(node))
 
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return _needs_to_change(db, self.session)
-
-
-@request(needs=FILTERED)
-@frozen
-class Sessions(QueryRequest[tuple[SessionRecord, ...]]):
-    """Return all sessions, or those of one node."""
-
-    node: str = field(default="", validator=check_optional_name)
-
-    def run(self, db: Store) -> tuple[SessionRecord, ...]:
-        """See `Query.run`."""
-        table = db[SESSION_TABLE]
-        return table.where("node", self.node.lower()) if self.node else table.all()
-
-
-@request(needs=FILTERED)
-@frozen
-class GetSession(QueryRequest[SessionRecord | None]):
-    """Return a session."""
-
-    session: str = field(validator=check_name)
-
-    def run(self, db: Store) -> SessionRecord | None:
-        """See `Query.run`."""
-        return db[SESSION_TABLE].get(self.session)
+    def _on_check_lost(self, node: str, check_id: str) -> None:
+        for session in self.rows.where("checks_on_node", (node, check_id)):
+            self.destroy(session)
 
 
-@request(Answerer.LEADER, needs=lambda renew, node: _needs_to_change(node.db, renew.session))
-@frozen
-class RenewSession(Request[SessionRecord | None]):
-    """Keep a session alive for another TTL; `None`: the session has ended.
+def require_session(session: str) -> None:
+    """Raise `Refused` if a session does not exist."""
+    if session not in registry().sessions.rows:
+        raise Refused(
+            f"invalid session {session!r}: it does not exist, or has ended; create another one",
+            UNKNOWN_SESSION,
+        )
 
-    Only the leader can answer, because it counts the time.
-    """
 
-    session: str = field(validator=check_name)
+def _topic_of(node: str) -> str:
+    return f"sessions/{node.lower()}"

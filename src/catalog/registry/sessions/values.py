@@ -12,7 +12,6 @@ import enum
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.registry.services.checks import GOSSIP_CHECK
 from catalog.limits import (
     INTERVAL_SECONDS_MIN,
     check_name,
@@ -24,6 +23,7 @@ from catalog.limits import (
     strings,
 )
 from catalog.needs import Caller
+from catalog.registry.services.checks import GOSSIP_CHECK
 
 LOCK_DELAY_SECONDS_MAX = 60.0
 """The longest lock-delay; as in Consul."""
@@ -65,6 +65,16 @@ class SessionRecord:
     def checks(self) -> tuple[str, ...]:
         """The IDs of all checks on which the session depends."""
         return (*self.node_checks, *self.service_checks)
+
+    @property
+    def lower_node(self) -> str:
+        """The node's name in lower case, by which its sessions are listed."""
+        return self.node.lower()
+
+    @property
+    def checks_on_node(self) -> frozenset[tuple[str, str]]:
+        """The node with the ID of each check, by which a lost check finds its sessions."""
+        return frozenset((self.node, check_id) for check_id in self.checks)
 
     def visible_to(self, caller: Caller) -> SessionRecord | None:
         """See `Caller.visible`."""

@@ -5,99 +5,99 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
 from attrs import evolve
 
 from catalog import api
-from catalog.members import AgentInfo, Info, Role
-from catalog.errors import Indeterminate, NoLeader, SessionLost
-from catalog.features.kv.commands import DeleteKey, PutKey
+from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
 from catalog.registry.services.checks import Status
-from catalog.features.services.commands import RegisterCheck, RegisterNode, SetNodeHealth
 from catalog.registry.services.values import CheckState, Node
-from catalog.features.sessions.table import DestroySession, RenewSession
-from catalog.store.command import Refused
-from catalog.store.query import QueryRequest, Reply
-from catalog.registry.transactions import Batch
-from catalog.store.write import Write
-from tests.catalog.stores import Registry
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.steps import DeleteKey, DestroySession, PutKey, RegisterCheck, RegisterNode
+from tests.catalog.registry.steps import health, write
+from tests.catalog.stores import Store
 
-JOIN = Batch((RegisterNode(Node("n", "10.0.0.1")), SetNodeHealth("n", Status.PASSING, "")))
+JOIN = RegisterNode(Node("n", "10.0.0.1")), health("n", Status.PASSING)
 
 
 class Catalog(api.Catalog):
     """A registry that answers after a moment, and does not end sessions by itself."""
 
-    def __init__(self, write, nursery: trio.Nursery) -> None:
-        self.registry = Registry()
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.store = Store()
         self.nursery = nursery
         self.random = Random(1)
-        self._write = write
         self._wakeup = trio.Event()
         self.down = False
         self.renewals = 0
         self.writes = 0
         self.lose_answers = 0
         """The number of answers to writes that will be lost."""
-        self.do(JOIN)
+        self.apply(*JOIN)
 
-    async def ask(self, request):
+    async def _travel(self) -> None:
         await trio.sleep(0.01)
         if self.down:
             raise NoLeader("down")
-        match request:
-            case Info():
-                return AgentInfo("n", Role.SERVER, "10.0.0.1:1", "dc1", "c", "0")
-            case RenewSession(session):
-                self.renewals += 1
-                return self.registry.session(session)
-            case Write(command):
-                self.writes += 1
-                applied = self.do(command)
-                if self.lose_answers:
-                    self.lose_answers -= 1
-                    raise Indeterminate("lost")
-                return applied
-            case QueryRequest():
-                with trio.move_on_after(request.wait):
-                    while request.after is not None and self.find(request).index <= request.after:
-                        await self._wakeup.wait()
-                return self.find(request)
-        raise AssertionError(request)
 
-    def find(self, read):
-        value, index, _ = self.registry.find(read)
-        return Reply(value, index)
+    async def call(self, _info):
+        await self._travel()
+        return SimpleNamespace(name="n")
 
-    def do(self, command):
-        stamp = round(1000 * trio.current_time())
-        (answer,) = self._write(self.registry, command, stamp=stamp)
+    async def do(self, command, *args):
+        await self._travel()
+        if command is Sessions.renew:
+            self.renewals += 1
+            return self.store.do(command, *args)
+        self.writes += 1
+        self.apply()
+        try:
+            return self.store.do(command, *args)
+        finally:
+            if self.lose_answers:
+                self.lose_answers -= 1
+                raise Indeterminate("lost")
+
+    async def query(self, options, query, *args):
+        await self._travel()
+        with trio.move_on_after(options.wait):
+            while options.after and self.store.read(query, *args).index <= options.after:
+                await self._wakeup.wait()
+        return self.store.read(query, *args)
+
+    def apply(self, *steps):
+        write(self.store, *steps, at=trio.current_time())
         self._wakeup.set()
         self._wakeup = trio.Event()
-        return answer
+
+    def entry(self, key):
+        return self.store.state.keys.entries.get(key)
 
     def holder(self, key):
-        entry = self.registry.get(key)
-        return "" if entry is None else entry.session
+        return "" if (entry := self.entry(key)) is None else entry.session
+
+    def living(self):
+        return self.store.read(Sessions.all).value
 
 
 @pytest.fixture
-async def catalog(write, nursery) -> Catalog:
+async def catalog(nursery) -> Catalog:
     """A catalog with one node and nothing else."""
-    return Catalog(write, nursery)
+    return Catalog(nursery)
 
 
 async def test_a_session_lives_as_long_as_its_block(catalog, autojump_clock):
     """It is renewed well within its TTL, and destroyed at the end."""
     async with catalog.session("mine", ttl=9.0) as session:
         await trio.sleep(90)
-        (there,) = catalog.registry.sessions()
+        (there,) = catalog.living()
         assert (session.id, "n", "mine", 9.0) == (there.id, there.node, there.name, there.ttl)
         assert 27 <= catalog.renewals <= 31
 
-    assert () == catalog.registry.sessions()
+    assert () == catalog.living()
 
 
 async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, autojump_clock):
@@ -105,7 +105,7 @@ async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, au
     begun = trio.current_time()
     with pytest.raises(SessionLost, match="has ended at the servers"):
         async with catalog.session(ttl=9.0) as session:
-            catalog.do(DestroySession(session.id))
+            catalog.apply(DestroySession(session.id))
             await trio.sleep_forever()
 
     assert session.lost
@@ -158,15 +158,15 @@ async def test_a_lost_session_is_raised_at_the_end_of_the_block(catalog, autojum
 
 async def test_a_session_waits_for_its_node(catalog, nursery, autojump_clock):
     """It waits for a node that is not registered yet, but not for a missing check."""
-    catalog.registry = Registry()
+    catalog.store = Store()
 
     async def join() -> None:
         await trio.sleep(1)
-        catalog.do(JOIN)
+        catalog.apply(*JOIN)
 
     nursery.start_soon(join)
     async with catalog.session():
-        assert 1 == len(catalog.registry.sessions())
+        assert 1 == len(catalog.living())
 
     with pytest.raises(Refused, match="register it first"):
         async with catalog.session(service_checks=["no-such-check"]):
@@ -177,7 +177,7 @@ async def test_a_session_that_has_ended_gets_no_lock(catalog, autojump_clock):
     """An attempt to acquire one fails immediately."""
     with pytest.raises(SessionLost, match="has ended at the servers"):
         async with catalog.session() as session:
-            catalog.do(DestroySession(session.id))
+            catalog.apply(DestroySession(session.id))
             async with session.lock("k"):
                 pytest.fail("it stands on nothing")
 
@@ -221,7 +221,7 @@ async def test_a_lock_of_a_lost_session_is_delayed(catalog, autojump_clock):
     with pytest.raises(SessionLost):
         async with catalog.lock("k", lock_delay=20) as held:
             first = held.token
-            catalog.do(DestroySession(held.session.id))
+            catalog.apply(DestroySession(held.session.id))
             begun = trio.current_time()
             await trio.sleep_forever()
     async with catalog.lock("k") as held:
@@ -233,35 +233,35 @@ async def test_a_key_that_is_taken_away_cancels_the_block(catalog, autojump_cloc
     """Locks are advisory, so deleting or releasing the key ends the lock."""
     with pytest.raises(SessionLost, match="taken away"):
         async with catalog.lock("k"):
-            catalog.do(DeleteKey("k"))
+            catalog.apply(DeleteKey("k"))
             await trio.sleep_forever()
 
 
 async def test_writes_of_other_clients_do_not_end_a_lock(catalog, autojump_clock):
     """Only its holder matters."""
     async with catalog.lock("k", b"mine") as held:
-        catalog.do(PutKey("k", b"theirs"))
+        catalog.apply(PutKey("k", b"theirs"))
         await trio.sleep(1)
         assert not held.lost
         index = await held.write(b"mine again")
-        entry = catalog.registry.get("k")
+        entry = catalog.entry("k")
         assert (b"mine again", index, held.session.id) == (
             entry.value,
             entry.modify_index,
             entry.session,
         )
 
-    assert b"mine again" == catalog.registry.get("k").value
+    assert b"mine again" == catalog.entry("k").value
 
 
 async def test_nothing_is_written_without_the_lock(catalog, autojump_clock):
     """`write` is refused once another session holds the key."""
     with pytest.raises(SessionLost):
         async with catalog.lock("k", b"mine") as held:
-            catalog.do(DeleteKey("k"))
+            catalog.apply(DeleteKey("k"))
             await held.write(b"too late")
 
-    assert catalog.registry.get("k") is None
+    assert catalog.entry("k") is None
 
 
 async def test_a_cancelled_block_releases_its_lock(catalog, autojump_clock):
@@ -271,7 +271,7 @@ async def test_a_cancelled_block_releases_its_lock(catalog, autojump_clock):
             async with catalog.lock("k"):
                 await trio.sleep_forever()
         assert "" == catalog.holder("k")
-        assert () == catalog.registry.sessions()
+        assert () == catalog.living()
 
 
 async def test_a_cancelled_waiter_leaves_nothing_behind(catalog, autojump_clock):
@@ -283,7 +283,7 @@ async def test_a_cancelled_waiter_leaves_nothing_behind(catalog, autojump_clock)
         with trio.fail_after(0.5):
             async with catalog.lock("k"):
                 pass
-        assert () == catalog.registry.sessions()
+        assert () == catalog.living()
 
 
 async def test_a_waiter_survives_an_outage_until_its_session_ends(catalog, nursery, autojump_clock):
@@ -410,8 +410,8 @@ async def test_lost_answers_leave_no_slot_occupied(catalog, autojump_clock, lost
 async def test_a_lock_may_depend_on_checks(catalog, autojump_clock):
     """A killed process then loses it sooner than by its TTL."""
     check = CheckState("alive", Status.PASSING)
-    catalog.do(RegisterCheck("n", check))
+    catalog.apply(RegisterCheck("n", check))
     with pytest.raises(SessionLost):
         async with catalog.lock("k", service_checks=["alive"], ttl=9.0):
-            catalog.do(RegisterCheck("n", evolve(check, status=Status.CRITICAL)))
+            catalog.apply(RegisterCheck("n", evolve(check, status=Status.CRITICAL)))
             await trio.sleep_forever()

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import NoServers, Refused, Service, SessionLost, connect
-from catalog.features.kv.commands import LOCK_DELAYED
+from catalog.registry.keys.part import LOCK_DELAYED
 
 PATIENCE = 40.0
 
@@ -47,7 +47,7 @@ async def test_a_lock_of_a_killed_agent_is_handed_over_after_its_delay(agents, n
             async with session.lock("job") as held:
                 second = held.token
 
-    assert LOCK_DELAYED == early.value.applied.refusal
+    assert LOCK_DELAYED == early.value.code
     assert second.lock_index == outcomes[0].lock_index + 1
     assert "its connection has ended" in outcomes[1]
 

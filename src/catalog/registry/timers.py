@@ -1,0 +1,65 @@
+"""Named deadlines in cluster time, for the parts that are `quorum.Expiring`.
+
+Cluster time stands still without a leader, but not while the leader's process is paused. Nobody can
+renew a lease then, and all of them would expire as soon as the leader goes on. So a lease has two
+halves, and the second begins only when a tick has noticed the end of the first. After any pause its
+holder thus has half of its time to renew it. A holder that renews in the first half causes no tick.
+"""
+
+from __future__ import annotations
+
+from math import inf, nextafter
+
+from attrs import Factory, define, frozen
+
+from catalog.registry.calls import now
+from quorum.batteries import Table
+
+
+@frozen
+class Timer:
+    """A deadline."""
+
+    due: float
+    """Cluster time in seconds."""
+    then: float
+    """The seconds of a lease's second half, if that has not begun; otherwise 0."""
+
+
+@define
+class Timers:
+    """Deadlines by name, and in the order of their times."""
+
+    by_name: Table[str, Timer] = Factory(Table)
+    by_time: Table[tuple[float, str], str] = Factory(Table)
+
+    def start(self, name: str, seconds: float, then: float = 0.0) -> None:
+        """Set a deadline, in place of any with this name."""
+        self.stop(name)
+        due = now().time + seconds
+        self.by_name.put(name, Timer(due, then))
+        self.by_time.put((due, name), name)
+
+    def start_lease(self, name: str, seconds: float) -> None:
+        """Set a deadline that a pause of the leader cannot use up."""
+        self.start(name, seconds / 2, then=seconds / 2)
+
+    def stop(self, name: str) -> None:
+        """Remove a deadline, if there is one."""
+        if (timer := self.by_name.pop(name)) is not None:
+            self.by_time.pop((timer.due, name))
+
+    def earliest(self) -> float | None:
+        """Return the time for the next call of `take_due`; see `quorum.Expiring.next_expiry`."""
+        return next((due for due, _ in self.by_time.scan(limit=1)), None)
+
+    def take_due(self) -> list[str]:
+        """Remove the deadlines that have passed, and return their names."""
+        names = []
+        for name in self.by_time.scan(stop=(nextafter(now().time, inf), "")).values():
+            if then := self.by_name[name].then:
+                self.start(name, then)
+            else:
+                self.stop(name)
+                names.append(name)
+        return names

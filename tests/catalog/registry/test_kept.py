@@ -1,0 +1,181 @@
+"""Rows with a time to live, on clusters in virtual time."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+import trio
+from attrs import Factory, define
+
+import quorum
+from catalog import BaseRegistry, KeptTable, Refused
+from catalog.testing import open_cluster
+
+
+@define
+class Providers(BaseRegistry):
+    providers: KeptTable[str] = Factory(KeptTable)
+
+    @quorum.command
+    def offer(self, name: str, ttl: float = 5.0, *, objects: bool = False) -> bool:
+        """Return true if the provider was there already."""
+        was_there = self.providers.get(name) is not None
+        self.providers.put(name, name, ttl=ttl)
+        if objects:
+            raise Refused("no")
+        return was_there
+
+    def names(self) -> str:
+        return " ".join(self.providers.scan())
+
+    def _on_row_removed(self, _table: KeptTable[str], name: str) -> None:
+        if name == "faulty":
+            raise KeyError(name)
+
+
+async def test_a_row_lives_while_it_is_renewed(autojump_clock):
+    """A row without renewals goes after its time, and one without a time stays."""
+    async with open_cluster(Providers, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Providers.offer, "kept")
+        await node.do(Providers.offer, "lasting", inf)
+        for _ in range(5):
+            await trio.sleep(4)
+            assert await node.do(Providers.offer, "kept")
+
+        await trio.sleep(4.9)
+        assert "kept lasting" == await node.read(Providers.names)
+        await trio.sleep(0.3)
+        assert "lasting" == await node.read(Providers.names)
+
+
+async def test_each_put_begins_a_period(autojump_clock):
+    """That also holds if it changes nothing, and if it shortens the time to live."""
+    async with open_cluster(Providers, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Providers.offer, "a", 100.0)
+        await trio.sleep(1)
+        await node.do(Providers.offer, "a")
+        await trio.sleep(4)
+        await node.do(Providers.offer, "a")
+        await trio.sleep(4)
+        assert "a" == await node.read(Providers.names)
+        await trio.sleep(2)
+        assert "" == await node.read(Providers.names)
+
+
+async def test_a_put_that_is_undone_begins_no_period(autojump_clock):
+    """So a rival whose commands are refused does not keep the row of a dead owner alive."""
+    async with open_cluster(Providers, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Providers.offer, "a")
+        await trio.sleep(4)
+        with pytest.raises(Refused):
+            await node.do(Providers.offer, "a", objects=True)
+        await trio.sleep(2)
+        assert "" == await node.read(Providers.names)
+
+
+async def test_a_pause_of_the_leader_does_not_count(autojump_clock):
+    """A single server keeps its term through it, and has taken no renewals."""
+    async with open_cluster(Providers, servers=1) as cluster:
+        node = cluster.nodes["c1"]
+        await node.do(Providers.offer, "a")
+        await trio.sleep(1)
+        autojump_clock.jump(8)
+        assert await node.do(Providers.offer, "a")
+
+
+async def test_a_faulty_trigger_keeps_only_its_own_row(autojump_clock, caplog):
+    """The removal of that row is repeated from time to time."""
+    async with open_cluster(Providers, servers=1, clients=0) as cluster:
+        node = cluster.nodes["s1"]
+        async with trio.open_nursery() as nursery:
+            for name in "a", "faulty", "z":
+                nursery.start_soon(node.do, Providers.offer, name)
+        await trio.sleep(30)
+
+        assert "faulty" == await node.read(Providers.names)
+    assert 1 < caplog.text.count("cannot expire") < 8
+
+
+async def test_rows_expire_whose_keys_do_not_fit_in_one_entry(autojump_clock):
+    """The entry of a tick names no row."""
+    async with open_cluster(Providers, servers=1, clients=0) as cluster:
+        for letter in "abc":
+            await cluster.nodes["s1"].do(Providers.offer, letter * 400_000)
+        await cluster.crash("s1")
+        node = await cluster.start("s1")
+        await trio.sleep(8)
+        assert not await node.read(Providers.names)
+
+
+async def test_a_leader_that_returns_gives_each_row_a_new_period(autojump_clock):
+    """It knows the renewals under the leader in between."""
+    async with open_cluster(Providers) as cluster:
+        node, first = cluster.nodes["c1"], await cluster.leader()
+        await node.do(Providers.offer, "a")
+        await trio.sleep(1)
+        await first.raft.transfer_leadership()
+        for _ in range(3):
+            await trio.sleep(3)
+            assert await node.do(Providers.offer, "a")
+        await (await cluster.leader()).raft.transfer_leadership(first.name)
+
+        await trio.sleep(4)
+        assert "a" == await node.read(Providers.names)
+        await trio.sleep(2)
+        assert "" == await node.read(Providers.names)
+
+
+@pytest.mark.long
+async def test_a_silent_leader_expires_no_healthy_provider(autojump_clock):
+    """The providers run at a follower and at client agents, which may have chosen any server."""
+
+    async def provide(node):
+        await node.do(Providers.offer, node.name)
+        while True:
+            assert await node.do(Providers.offer, node.name)
+            await trio.sleep(1)
+
+    async with open_cluster(Providers, clients=5) as cluster, trio.open_nursery() as nursery:
+        await trio.sleep(3)
+        leader = await cluster.leader()
+        for node in cluster.nodes.values():
+            if node is not leader:
+                nursery.start_soon(provide, node)
+        await trio.sleep(2.95)
+        cluster.partition(leader.name)
+        await trio.sleep(20)
+
+        assert 7 == len((await cluster.nodes["c1"].read(Providers.names)).split())
+        cluster.heal()
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+async def test_a_connection_that_a_partition_broke_delays_no_later_renewal(autojump_clock):
+    """Each server leads again after it was cut off, when the others still have connections."""
+
+    async def provide(node):
+        while True:
+            assert await node.do(Providers.offer, node.name)
+            await trio.sleep(1)
+
+    async with open_cluster(Providers) as cluster, trio.open_nursery() as nursery:
+        await cluster.nodes["c1"].do(Providers.offer, "c1")
+        nursery.start_soon(provide, cluster.nodes["c1"])
+        for one_way in (False, False, True, True):
+            cluster.partition((await cluster.leader()).name, one_way=one_way)
+            await trio.sleep(12)
+            cluster.heal()
+            await trio.sleep(8)
+        nursery.cancel_scope.cancel()
+
+
+async def test_mistakes_are_refused(autojump_clock):
+    """A time to live is positive."""
+    async with open_cluster(Providers, servers=1) as cluster:
+        with pytest.raises(ValueError, match="must be seconds above 0"):
+            await cluster.nodes["c1"].do(Providers.offer, "a", 0.0)

@@ -1,0 +1,155 @@
+"""Transactions: all steps or none, each seeing those before it."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+import pytest
+
+from catalog.errors import Refusal
+from catalog.registry.keys.part import LOCK_DELAYED, NOT_HOLDER, UNKNOWN_KEY, Keys
+from catalog.registry.keys.values import VALUE_BYTES_MAX
+from catalog.registry.services.checks import Status
+from catalog.registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE, UNKNOWN_SERVICE
+from catalog.registry.services.values import CheckState, Node, Service
+from catalog.registry.sessions.values import SessionRecord
+from catalog.registry.steps import (
+    Acquire,
+    CreateSession,
+    DeleteKey,
+    DeregisterNode,
+    DestroySession,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
+    PutKey,
+    ReadCheck,
+    ReadKey,
+    ReadNode,
+    ReadService,
+    ReadTree,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+    Step,
+)
+from catalog.registry.transactions import Outcome, Transactions
+from tests.catalog.registry.steps import health, write
+from tests.catalog.stores import Store
+
+NODE = Node("n1", "10.0.0.1")
+
+
+def transact(store: Store, steps: list[Step]) -> Outcome:
+    return store.do(Transactions.apply, tuple(steps))
+
+
+@pytest.fixture
+def full() -> Store:
+    """A registry with data in every table."""
+    write(
+        registry := Store(),
+        RegisterNode(NODE),
+        health("n1", Status.PASSING),
+        RegisterService("n1", Service("web")),
+        CreateSession(SessionRecord("s", "n1")),
+        Acquire("lock", b"1", "s"),
+        PutKey("a", b"2"),
+    )
+    return registry
+
+
+def test_all_steps_are_one_entry(full: Store) -> None:
+    """Each step has a result, and sees the effects of the earlier steps."""
+    answer = transact(
+        full,
+        [
+            ExpectIndex("a", 6),
+            ExpectHolder("lock", "s"),
+            ExpectAbsent("new"),
+            PutKey("new", b"3"),
+            ReadKey("new"),
+            DeleteKey("new"),
+            ReadKey("new", required=False),
+            ReadTree(""),
+            ReadNode("n1"),
+            ReadService("n1", "web"),
+            RegisterCheck("n1", CheckState("c", Status.PASSING), "web"),
+            ReadCheck("n1", "c"),
+        ],
+    )
+
+    assert answer.ok
+    assert [1, 1, 0, 1, 1, 0, 0, 2, 1, 1, 1, 1] == [len(part.values) for part in answer.parts]
+    assert b"" == answer.parts[3].values[0].value
+    assert b"3" == answer.parts[4].values[0].value
+    assert answer.parts[10].values == answer.parts[11].values
+    assert full.read(Keys.get, "new").value is None
+
+
+def test_nothing_remains_of_a_transaction_that_fails(full: Store) -> None:
+    """All tables are rolled back, also those of the indexes, so no reader gets an answer."""
+    before = deepcopy(full.state)
+    answer = transact(
+        full,
+        [
+            PutKey("a", b"9"),
+            DeleteKey("", recurse=True),
+            DestroySession("s"),
+            RegisterNode(Node("n2", "h")),
+            DeregisterNode("n1"),
+            PutKey("a", b"3", cas=77),
+            ReadKey("gone"),
+        ],
+    )
+
+    assert Refusal.CONFLICT == answer.code
+    assert answer.detail.startswith("step 6 of 7: key 'a'")
+    refused = [number for number, part in enumerate(answer.parts) if not part.ok]
+    assert [5, 6] == refused
+    assert not any(part.values for part in answer.parts)
+    assert before == full.state
+
+
+def test_a_lock_passes_on_within_a_transaction(full: Store) -> None:
+    """One transaction can end a session without a delay and acquire its lock."""
+    write(full, CreateSession(SessionRecord("t", "n1", lock_delay=0)), Acquire("k", b"", "t"))
+    answer = transact(full, [DestroySession("t"), DeleteKey("k"), Acquire("k", b"", "s")])
+
+    assert answer.ok
+    assert full.read(Keys.get, "k").value.lock_index == 2
+
+
+def test_the_delay_holds_within_a_transaction(full: Store) -> None:
+    """The session's lock-delay is active from the step that ends it."""
+    write(full, CreateSession(SessionRecord("t", "n1")))
+    answer = transact(full, [DestroySession("s"), Acquire("lock", b"", "t")])
+
+    assert LOCK_DELAYED == answer.code
+    assert full.read(Keys.get, "lock").value.session == "s"
+
+
+@pytest.mark.parametrize(
+    ("step", "refusal"),
+    [
+        (ReadKey("x"), UNKNOWN_KEY),
+        (ReadNode("x"), UNKNOWN_NODE),
+        (ReadService("n1", "x"), UNKNOWN_SERVICE),
+        (ReadCheck("n1", "x"), UNKNOWN_CHECK),
+        (ExpectIndex("a", 5), Refusal.CONFLICT),
+        (ExpectHolder("a", "s"), NOT_HOLDER),
+        (ExpectAbsent("a"), Refusal.CONFLICT),
+    ],
+)
+def test_a_missing_value_fails_the_transaction(full: Store, step: Step, refusal: str) -> None:
+    """A failed read or condition fails it, here without a log entry."""
+    assert step.reads_only
+    assert refusal == full.read(Transactions.read, (step,)).code
+
+
+def test_reads_fail_once_the_result_is_too_large(full: Store) -> None:
+    """The read that exceeds the limit still succeeds, and so do writes."""
+    write(full, PutKey("big", bytes(VALUE_BYTES_MAX)))
+    answer = transact(full, [*[ReadKey("big")] * 9, PutKey("a", b"")])
+
+    assert [part.code for part in answer.parts] == [""] * 8 + [Refusal.TOO_LARGE, ""]
