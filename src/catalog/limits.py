@@ -9,7 +9,7 @@ import math
 import re
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Any, TypeAlias
+from typing import Any, Self, TypeAlias
 
 from attrs import Attribute, field
 
@@ -180,6 +180,15 @@ def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
         return MappingProxyType(dict(sorted(value.items())))
     except TypeError:
         return MappingProxyType(dict(value))  # mixed key types; the validator reports them
+
+
+class Immutable:
+    """The base of frozen values with a `mapping_field`, which `deepcopy` could not copy."""
+
+    __slots__ = ()
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        return self
 
 
 def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -> Any:

@@ -10,40 +10,30 @@ what gossip knows, after each gossip event and at intervals, by Consul's rules:
 * a node without gossip health was registered from outside, and is left alone;
 * the leader never deregisters itself nor declares itself failed.
 
-Nothing is written where the catalog is right already, so a quiet cluster causes no log entries. The
-commands are sorted by name, so that a run can be reproduced.
+Nothing is written where the catalog is right already, so a quiet cluster causes no log entries.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, assert_never
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from catalog.members import MemberHealth, Role
-from catalog.registry.services.checks import GOSSIP_CHECK, Status
-from catalog.features.services.commands import (
-    DeregisterNode,
-    RegisterNode,
-    RegisterService,
-    SetNodeHealth,
-)
-from catalog.registry.services.values import CheckState, Node, NodeView, Service
-from catalog.store.command import Command
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import ALIVE, FAILED, Node, NodeView, Service
 
 if TYPE_CHECKING:
     from catalog.cluster.metadata import KnownAgent
 
-
-ALIVE = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
-FAILED = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")
-"""Consul's texts, because people search their logs for them."""
+Operation: TypeAlias = tuple[Callable[..., int], *tuple[Any, ...]]
+"""A command of `Services`, followed by its arguments."""
 
 SERVERS: Final = "consul"
 """The name of the service whose instances are the servers, and the ID of each instance."""
 RESTORED: Final = "restored"
-"""The key of the gossip record by which a leader announces that it has restored a snapshot."""
+"""The key of the gossip record by which a leader announces that it has restored a backup."""
 
 
 @frozen
@@ -72,44 +62,36 @@ def node_of(agent: KnownAgent) -> Node:
 
 def reconcile(
     nodes: Mapping[str, NodeView], members: Mapping[str, MemberView], *, leader: str
-) -> tuple[Command[Any], ...]:
-    """Return the operations that are needed, in order.
+) -> tuple[list[Operation], list[Operation]]:
+    """Return the operations for the nodes that have gone, and then those for the living ones.
+
+    The first must be done first: an agent can have the ID of a failed node, or its name in another
+    case. Within each list the order does not matter.
 
     Args:
-        nodes: the nodes in the leader's replica after a barrier, by name.
-        members: all members that gossip knows, by name. Right after a start gossip may not know all
-            of them yet: do not apply deregistrations then.
+        nodes: the nodes in the leader's replica after a barrier, by name. Only those of servers
+            need to have their instances.
+        members: all members that gossip knows, by name.
         leader: the name of the leader's node.
 
     """
-    operations: list[Command[Any]] = []
+    gone: list[Operation] = []
+    living: list[Operation] = []
     for name in sorted(nodes.keys() | members.keys()):
         view, member = nodes.get(name), members.get(name)
-        if member is not None:
-            if name == leader:
-                member = evolve(member, health=MemberHealth.ALIVE)
-            operations += _reconcile_member(member, view)
-        elif name != leader and view is not None and view.health is not None:
-            operations.append(DeregisterNode(name))
-    return tuple(operations)
+        if member is not None and (member.health.alive or name == leader):
+            if view is None or not _agrees(view, member):
+                living.append((Services.register_agent, member.node, member.service))
+        elif view is None or name == leader:
+            continue  # an unknown node stays unregistered
+        elif member is not None and member.health is MemberHealth.FAILED:
+            if view.health != FAILED:
+                gone.append((Services.set_node_health, name, FAILED.status, FAILED.output))
+        elif member is not None or view.health is not None:
+            gone.append((Services.deregister_node, name))
+    return gone, living
 
 
-def _reconcile_member(member: MemberView, view: NodeView | None) -> Iterator[Command[Any]]:
-    match member.health:
-        case MemberHealth.ALIVE | MemberHealth.SUSPECT:
-            if view is None or view.node != member.node:
-                yield RegisterNode(member.node)
-            if view is None or view.health != ALIVE:
-                yield SetNodeHealth(member.node.name, ALIVE.status, ALIVE.output)
-            service = member.service
-            there = () if view is None else (one.service for one in view.instances)
-            if service is not None and service not in there:
-                yield RegisterService(member.node.name, service)
-        case MemberHealth.FAILED:
-            if view is not None and view.health != FAILED:  # an unknown node stays unregistered
-                yield SetNodeHealth(member.node.name, FAILED.status, FAILED.output)
-        case MemberHealth.LEFT:
-            if view is not None:
-                yield DeregisterNode(member.node.name)
-        case _:
-            assert_never(member.health)
+def _agrees(view: NodeView, member: MemberView) -> bool:
+    services = (None, *(one.service for one in view.instances))
+    return view.node == member.node and view.health == ALIVE and member.service in services

@@ -1,1 +1,4 @@
-"""Services whose instances are gossip records of their agents, and need no server."""
+"""Services with `replication="gossip"`, which need no server.
+
+local registrations → publisher → `rumor` records → view of each agent → `Lookups` ← servers
+"""

@@ -10,11 +10,11 @@ import trio
 
 import rumor
 from catalog.errors import ProtocolError
-from catalog.node.gossip_services.view import PREFIX, GossipView, NodeChecks, Published
+from catalog.log import log_event
+from catalog.node.gossip_services.records import PREFIX, Published
+from catalog.node.gossip_services.view import GossipView
 from catalog.node.local.registrations import NODE, LocalState, Registration
 from catalog.registry.services.values import GOSSIP, RAFT, CheckState, Service
-from catalog.log import log_event
-from catalog.rpc.codec import dumps
 from catalog.unchecked import evolve_unchecked
 
 TEXT_CHARS_MAX: Final = 128
@@ -108,15 +108,16 @@ class RecordPublisher:
             raise ProtocolError(
                 f"service {key!r} is too large for gossip: this agent's services would take "
                 f"{total} bytes, and the limit is {self._bytes_max}; shorten or deregister some, "
-                f"or raise the limit with gossip_services(bytes_max=...) or, in the agent's file, "
-                f"with gossip_services_bytes_max"
+                f"or raise the limit with the setting gossip_services_bytes_max"
             )
 
     def _size(self, key: str) -> int:
         """Return the size of a service, without anything that changes while it runs."""
         if (service := self._service(key)) is None:
             return 0
-        size = OVERHEAD_BYTES + len(key) + len(dumps(_bare(service, terminating=False)))
+        size = (
+            OVERHEAD_BYTES + len(key) + len(Published(_bare(service, terminating=False)).encode())
+        )
         for check_id, run in self._local.registrations[key].runs.items():
             size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
         return size
@@ -169,11 +170,11 @@ class RecordPublisher:
         known = self._local.registrations
         if key == NODE:
             states = _states(known[NODE], chars)
-            return dumps(states, NodeChecks) if states else None
+            return Published(None, states).encode() if states else None
         if (service := self._service(key)) is None:
             return None
         bare = _bare(service, terminating=service.terminating)
-        return dumps(Published(bare, _states(known[key], chars)))
+        return Published(bare, _states(known[key], chars)).encode()
 
 
 def _bare(service: Service, *, terminating: bool) -> Service:

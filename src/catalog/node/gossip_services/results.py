@@ -2,38 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
 
 from catalog.node.gossip_services.view import GossipView
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, ServiceQuery, Services
-from catalog.features.services.table import has_meta, tags_of
+from catalog.registry.services.checks import Status
+from catalog.registry.services.part import Pairs, Services, Tags, has_meta, tags_of
 from catalog.registry.services.values import Instance, NodeCheck, NodeView, View
 from catalog.unchecked import evolve_unchecked
 
-Tags: TypeAlias = dict[str, tuple[str, ...]]
+
+def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
+    known = view.by_name.get(name.lower(), {})
+    found = (known[key] for key in sorted(known))
+    return View(0, name, tuple(one for one in found if has_meta(one.node, node_meta)))
 
 
-def _lookup(view: GossipView, read: Lookup) -> View:
-    known = view.by_name.get(read.name.lower(), {})
-    found = tuple(known[key] for key in sorted(known) if has_meta(known[key].node, read.node_meta))
-    return View(0, read.name, found).select(healthy=read.healthy, tag=read.tag)
+def _names(view: GossipView, node_meta: Pairs) -> Tags:
+    found = (one for named in view.by_name.values() for one in named.values())
+    services = (one.service for one in found if has_meta(one.node, node_meta))
+    return tags_of((one.name, one.tags) for one in services)
 
 
-def _services(view: GossipView, read: Services) -> Tags:
-    instances = (one for named in view.by_name.values() for one in named.values())
-    return read.permitted(tags_of(one for one in instances if has_meta(one.node, read.node_meta)))
+def _nodes(
+    view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
+) -> tuple[NodeView, ...]:
+    found = (one for one in view.nodes() if has_meta(one.node, node_meta))
+    return tuple(one if instances else evolve_unchecked(one, instances=()) for one in found)
 
 
-def _nodes(view: GossipView, read: Nodes) -> tuple[NodeView, ...]:
-    found = (one for one in view.nodes() if has_meta(one.node, read.node_meta))
-    return tuple(one if read.instances else evolve_unchecked(one, instances=()) for one in found)
-
-
-def _checks(view: GossipView, read: Checks) -> tuple[NodeCheck, ...]:
-    nodes = (one for one in view.nodes() if has_meta(one.node, read.node_meta))
-    found = (check for one in nodes for check in _checks_of(one))
-    return tuple(check for check in found if read.status in (None, check.state.status))
+def _checks(
+    view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
+) -> tuple[NodeCheck, ...]:
+    found = (check for one in _nodes(view, node_meta, instances=True) for check in _checks_of(one))
+    return tuple(check for check in found if status in (None, check.state.status))
 
 
 def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
@@ -42,13 +44,14 @@ def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
         yield from (NodeCheck(view.node, one.service, state) for state in one.checks)
 
 
-FINDERS: Final[Mapping[type[ServiceQuery[Any]], Callable[[GossipView, Any], Any]]] = {
-    Lookup: _lookup,
-    Services: _services,
-    Nodes: _nodes,
-    GetNode: lambda view, read: next(view.nodes(read.name), None),
-    Checks: _checks,
+FINDERS: Final[Mapping[object, Callable[..., Any]]] = {
+    Services.lookup: _lookup,
+    Services.names: _names,
+    Services.nodes: _nodes,
+    Services.node: lambda view, name: next(view.nodes(name), None),
+    Services.checks: _checks,
 }
+"""For each query of the servers, the function with the same arguments for gossip's instances."""
 
 
 def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
@@ -60,7 +63,7 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
         return raft or gossip
     match raft:
         case dict():
-            return _tags((*raft.items(), *gossip.items()))
+            return tags_of((*raft.items(), *gossip.items()))
         case View() | NodeView():
             return evolve_unchecked(
                 raft, instances=union(raft.instances, gossip.instances, near=near)
@@ -78,10 +81,3 @@ def _key(value: Instance | NodeView | NodeCheck) -> tuple[str, str]:
     if isinstance(value, Instance):
         return value.key
     return value.node.name, value.state.id if isinstance(value, NodeCheck) else ""
-
-
-def _tags(pairs: Iterable[tuple[str, tuple[str, ...]]]) -> Tags:
-    found: dict[str, set[str]] = {}
-    for name, tags in pairs:
-        found.setdefault(name, set()).update(tags)
-    return {name: tuple(sorted(found[name])) for name in sorted(found)}

@@ -19,14 +19,13 @@ from time import time_ns
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
-from attrs import frozen
 
 import rumor
 from catalog.config.agent import AgentConfig
-from catalog.node.reconcile import ALIVE, SERVERS, node_of
-from catalog.registry.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
 from catalog.log import log_event
-from catalog.rpc.codec import loads
+from catalog.node.gossip_services.records import PREFIX, Published
+from catalog.node.reconcile import SERVERS, node_of
+from catalog.registry.services.values import ALIVE, GOSSIP, Instance, Node, NodeView
 from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
@@ -36,9 +35,6 @@ if TYPE_CHECKING:
 Topic: TypeAlias = tuple[str, str]
 """A kind of value and its name; an empty name stands for all values of this kind."""
 
-PREFIX: Final = "s/"
-"""The key of an instance's record is this prefix and the service's ID. The prefix alone is the
-key of the node's checks."""
 FINGERPRINTS: Final = 2**18
 """Two indexes stand for the same values if they differ by a multiple of this number."""
 TICK_NANOSECONDS: Final = 125_000_000
@@ -48,24 +44,10 @@ CATCH_UP_SECONDS: Final = 0.25
 VACANT_MAX: Final = 10_000
 """Services without instances that are still known as gossip services."""
 
-NAMES: Final = ("names", "")
-"""The topic of the list of services that have or had instances."""
 SERVICES: Final = ("services", "")
 EVERYTHING: Final = ("everything", "")
 
 MEMBERSHIP: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
-
-
-@frozen
-class Published:
-    """The value of a record; the service lacks the definitions of checks, which may be secret."""
-
-    service: Service
-    checks: tuple[CheckState, ...] = ()
-
-
-NodeChecks: TypeAlias = tuple[CheckState, ...]
-"""The value of the record with the checks of a node."""
 
 
 class GossipView:
@@ -76,6 +58,7 @@ class GossipView:
         """The instances by the name of their service in lower case."""
         self.indexes: dict[Topic, int] = {}
         """Empty as long as no agent uses gossip replication."""
+        self.serverless = config.serverless
         self._config = config
         self._gossip = gossip
         self._agents = agents
@@ -120,17 +103,17 @@ class GossipView:
             found = tuple(one for _, (_, one) in records if one is not None)
             if found:
                 yield NodeView(found[0].node, ALIVE, 0, 0, found, found[0].node_checks)
-            elif self._config.serverless and known[name].alive and (node := self._node(name)):
+            elif self.serverless and known[name].alive and (node := self._node(name)):
                 yield NodeView(node, ALIVE, 0, 0)
 
     @contextmanager
-    def until_change(self, topic: Topic) -> Iterator[None]:
+    def until_change(self, topic: Topic) -> Iterator[trio.CancelScope]:
         """Cancel the block when the index of a topic changes."""
         waiting = self._waiting.setdefault(topic, {})
         with trio.CancelScope() as scope:
             waiting[scope] = None
             try:
-                yield
+                yield scope
             finally:
                 del waiting[scope]
                 if not waiting:
@@ -165,7 +148,7 @@ class GossipView:
             self.refresh(owner)
 
     def _refresh_members(self) -> None:
-        if self._config.serverless:
+        if self.serverless:
             self._agents.read()
             known = self._agents.known.values()
             before = self._members
@@ -201,8 +184,10 @@ class GossipView:
 
     def _decode(self, node: Node, key: str, data: bytes, checks: bytes) -> Instance | None:
         try:
-            node_checks = loads(checks, NodeChecks, validate=True) if checks else ()
-            one = loads(data, Published, validate=True)
+            node_checks = Published.decode(checks).checks if checks else ()
+            one = Published.decode(data)
+            if one.service is None:
+                raise ValueError("it has no service")  # noqa: TRY301 - it is logged like the others
             self.check_allowed(one.service.name)
         except ValueError as error:
             text = "ignoring the record %(key)r of agent %(member)r: %(error)s"
@@ -226,8 +211,6 @@ class GossipView:
                 changes[SERVICES] += definition
         if not changes[SERVICES]:
             del changes[SERVICES]
-        if names[-1] not in self.by_name:
-            changes[NAMES] = _fingerprint(names[-1])
         self.touch(changes)
         index = self.indexes["service", names[-1]]
         if old is not None:

@@ -1,1 +1,6 @@
-"""Nodes, their services and their checks."""
+"""Nodes with their services and checks.
+
+values, checks  what users register and read
+tables          the rows that servers store, and the indexes that a write moves
+part            the commands and queries
+"""

@@ -16,8 +16,8 @@ from typing import Any, ClassVar, TypeAlias
 from attrs import Attribute, field, frozen
 from attrs.validators import instance_of
 
-from catalog.registry.services.limits import check_threshold, check_url
 from catalog.limits import (
+    Immutable,
     check_interval,
     check_name,
     check_optional_name,
@@ -27,6 +27,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
+from catalog.registry.services.limits import check_threshold, check_url
 
 ARGUMENTS_MAX = 64
 GOSSIP_CHECK = "serfHealth"
@@ -52,7 +53,7 @@ def worst(statuses: Iterable[Status]) -> Status:
 
 
 @frozen
-class Definition:
+class Definition(Immutable):
     """The fields of all checks."""
 
     KIND: ClassVar[str] = ""

@@ -1,23 +1,36 @@
-"""The commands about nodes, services and checks.
+"""The commands and queries about nodes, services and checks.
 
-As steps of a transaction, the commands that register something return it. A token with write access
-to a node may also remove what is registered on it: so a service can be removed after its own token
-has ended.
+Each command returns its index. With `cas` it is refused unless the node, service or check itself
+has this modify index; see `check_cas`. A token with write access to a node may also remove what is
+registered on it: so a service can be removed after its own token has ended.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from collections.abc import Iterable
+from typing import Final, TypeAlias
 
-from attrs import Attribute, field, fields, frozen
-from attrs.validators import instance_of
+from attrs import define
 
-from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status
-from catalog.registry.services.limits import check_extensions
-from catalog.features.services.records import NODE, NodeRecord
-from catalog.features.services.table import SERVICE_TABLE
+import quorum
+from catalog.errors import Refusal, Refused
+from catalog.needs import WRITE, Caller, Need, needs
+from catalog.registry.calls import Reply, caller, check_cas, now, reply
+from catalog.registry.coordinates import nearest_first
+from catalog.registry.indexes import index_of
+from catalog.registry.services.checks import GOSSIP_CHECK, Status
+from catalog.registry.services.tables import (
+    DEFINITIONS,
+    NODES,
+    STATUSES,
+    InstanceRow,
+    NodeRow,
+    Owner,
+    ServiceTables,
+    node_topic,
+)
 from catalog.registry.services.values import (
+    ALIVE,
     RAFT,
     CheckState,
     Instance,
@@ -25,15 +38,9 @@ from catalog.registry.services.values import (
     NodeCheck,
     NodeView,
     Service,
+    View,
 )
-from catalog.limits import Validator, check_index, check_name, check_optional_name, check_text, clip
-from catalog.needs import WRITE, Need
 from catalog.unchecked import evolve_unchecked
-from catalog.store.command import Command, Refusal, Refuse, check_cas
-from catalog.store.content import written
-
-if TYPE_CHECKING:
-    from catalog.store.content import Store
 
 UNKNOWN_NODE: Final = "unknown node"
 UNKNOWN_SERVICE: Final = "unknown service"
@@ -44,493 +51,456 @@ CHECK_TAKEN: Final = "check id taken"
 _SERVICE: Final = "service %r on node %r"
 _CHECK: Final = "check %r on node %r"
 
-
-@frozen
-class RegisterNode(Command[NodeView | None]):
-    """Add a node, or replace its description; its services and health stay.
-
-    A node is also known by its ID. If that comes with a new name, the node of the former name is
-    removed with its services, unless its agent is alive: copies of one machine can share an ID.
-    """
-
-    node: Node = field(validator=instance_of(Node))
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-    """Compared with the modify index of the node itself."""
-    update: bool = field(default=True, kw_only=True, validator=instance_of(bool))
-    """False to leave a node that exists as it is."""
-    keep_identity: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """True if a node that exists keeps its role, and its ID unless `node` has one. Another ID is
-    then refused while the node's agent is alive."""
-
-    def apply(self, db: Store) -> NodeView | None:
-        """See `Command.apply`."""
-        table, index, (view, node) = db[SERVICE_TABLE], db.applied, self._known_and_new(db)
-        old, name = None if view is None else view.node, node.name
-        check_cas(self.cas, old, "node %r", name)
-        if view is not None and self.keep_identity and self.update:
-            _check_not_reserved(view, node)
-        for record in self._renamed(db, view, node):
-            table.remove_node(record)
-        node = written(node, old, index)
-        if view is None:
-            table.put_node(NodeView(node, None, index, index))
-        elif self.update and old != node:
-            table.put_node(evolve_unchecked(view, node=node, modify_index=index))
-        return table.bare_node(name) if db.in_transaction else None
-
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        known, node = self._known_and_new(db)
-        stays = known is not None and (known.node == node or not self.update)
-        former = [record.view.node.name for record in self._renamed(db, known, node)]
-        return () if stays else [Need("node", WRITE, name) for name in (node.name, *former)]
-
-    def _renamed(self, db: Store, known: NodeView | None, node: Node) -> list[NodeRecord]:
-        """Return the nodes that are removed, because this one takes their ID."""
-        if known is not None and (not self.update or known.node.id.lower() == node.id.lower()):
-            return []
-        return [one for one in db[SERVICE_TABLE].with_id(node.id) if not _is_alive(one.view)]
-
-    def _known_and_new(self, db: Store) -> tuple[NodeView | None, Node]:
-        """Return the node that is replaced, and the new one with the spelling of its name."""
-        node = self.node
-        known = db[SERVICE_TABLE].bare_node(node.name)
-        if known is not None and self.keep_identity:
-            node = evolve_unchecked(node, role=known.node.role, id=node.id or known.node.id)
-        if known is None or known.node.name == node.name:
-            return known, node
-        if node.id and (node.id != known.node.id or known.health is not None):
-            return None, node  # it may be an agent's, which needs the spelling that gossip has
-        return known, evolve_unchecked(node, name=known.node.name)
+Pairs: TypeAlias = tuple[tuple[str, str], ...]
+"""Metadata that a node must have. Unlike a mapping, it can be the argument of a shared query."""
+Tags: TypeAlias = dict[str, tuple[str, ...]]
+"""The tags of each service, by each spelling of its name. Both are sorted."""
 
 
-def _is_alive(view: NodeView) -> bool:
-    """Return whether a node has an agent that has not failed."""
-    return view.health is not None and view.health.status is not Status.CRITICAL
+@define(slots=False)
+class Services(ServiceTables):
+    """The part of a registry that knows where services run, and whether they work."""
 
+    # Queries. `near` names a node: the results nearest to it come first.
 
-def _check_not_reserved(known: NodeView, node: Node) -> None:
-    """Refuse another ID for the node of a living agent."""
-    if _is_alive(known) and known.node.id.lower() not in ("", node.id.lower()):
-        raise Refuse(
-            f"Node name {node.name} is reserved by node {known.node.id}, whose agent is alive: "
-            f"choose another name, or leave out the ID",
-            Refusal.ID_TAKEN,
+    @needs()
+    def lookup(self, name: str, near: str = "", node_meta: Pairs = ()) -> Reply[View]:
+        """Return all instances of a service, also the unhealthy ones."""
+        view = self._view(name)
+        if near or node_meta:
+            found = (one for one in view.instances if has_meta(one.node, node_meta))
+            view = View(view.index, name, nearest_first(found, self._spelling(near)))
+        return reply(view, view.index)
+
+    @needs()
+    def names(self, node_meta: Pairs = ()) -> Reply[Tags]:
+        """Return the names of all services with their tags."""
+        if node_meta:
+            nodes = (on.node.name for on in self._nodes_with(node_meta))
+            listings = [row.listing for node in nodes for row in self._rows_on(node)]
+        else:
+            listings = self.instance_rows.distinct("listing")
+        index = max(index_of(DEFINITIONS), index_of(NODES) if node_meta else 0)
+        return reply(readable(tags_of(listings), caller()), index)
+
+    @needs()
+    def nodes(
+        self, near: str = "", node_meta: Pairs = (), *, instances: bool = True
+    ) -> Reply[tuple[NodeView, ...]]:
+        """Return all nodes, by name. Without their instances, changes of those end no wait."""
+        found = (
+            on.view(self._rows_on(on.node.name) if instances else ())
+            for on in self._nodes_with(node_meta)
         )
+        topics = (NODES, DEFINITIONS, *STATUSES.values()) if instances else (NODES,)
+        return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
 
+    @needs()
+    def node(self, name: str) -> Reply[NodeView | None]:
+        """Return a node with its instances."""
+        on = self._find_node(name)
+        view = None if on is None else on.view(self._rows_on(on.node.name))
+        return reply(view, index_of(node_topic(name)))
 
-@frozen
-class DeregisterNode(Command[None]):
-    """Remove a node with its services and checks; an unknown one is an error only with `cas`."""
+    @needs()
+    def checks(
+        self, near: str = "", node_meta: Pairs = (), *, status: Status | None = None
+    ) -> Reply[tuple[NodeCheck, ...]]:
+        """Return all checks with a status, by node and ID; `None`: with any status."""
+        nodes = {on.node.name: on for on in self._nodes_with(node_meta)}
+        table = self.instance_rows
+        rows = (table.scan() if status is None else table.where("statuses", status)).values()
+        owners: list[tuple[NodeRow, Owner]] = [(on, on) for on in nodes.values()]
+        owners += [(nodes[row.node], row) for row in rows if row.node in nodes]
+        found = [
+            _node_check(on, owner, state)
+            for on, owner in owners
+            for state in owner.states.values()
+            if status in (None, state.status)
+        ]
+        found.sort(key=lambda one: (one.node.name, one.state.id))
+        topics = list(STATUSES.values()) if status is None else [STATUSES[status]]
+        return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
 
-    node: str = field(validator=check_name)
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+    # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
 
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        table = db[SERVICE_TABLE]
-        if (record := table.find(self.node)) is not None:
-            check_cas(self.cas, record.view.node, "node %r", self.node)
-            table.remove_node(record)
-        elif self.cas is not None:
-            raise _nothing_to_compare(f"node {self.node!r}")
+    def read_node(self, node: str) -> NodeView:
+        """Return a node without its instances."""
+        return self._require_node(node).view()
 
-    def needs(self, db: Store) -> Iterable[Need]:
-        """Need each spelling: after the removal, commands with this name reach another one."""
-        names = db[SERVICE_TABLE].node_names.all(self.node) or [self.node]
+    def read_instance(self, node: str, service_id: str) -> Instance:
+        """Return an instance."""
+        on = self._find_node(node)
+        if on is None or (row := self._find_instance(on, service_id, exact=False)) is None:
+            raise unknown_service(service_id, node)
+        return on.join(row)
+
+    def read_check(self, node: str, check_id: str) -> NodeCheck:
+        """Return a check of a node, or of one of its services."""
+        on = self._find_node(node)
+        if on is None or (found := self._find_check(on, check_id, exact=False)) is None:
+            raise unknown_check(check_id, node)
+        return _node_check(on, *found)
+
+    # What the commands need. The rules for a node's own spelling count, not for the sender's.
+
+    def _needs_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
+        old, node = self._old_and_new(node, keep_identity=keep_identity)
+        if old is not None and (old.node == node or not update):
+            return []
+        former = [row.node.name for row in self._renamed(old, node)]
+        return [Need("node", WRITE, name) for name in (node.name, *former)]
+
+    def _needs_each_spelling(self, node: str) -> list[Need]:
+        """After a removal, commands with this name reach a node with another spelling."""
+        names = self.node_rows.where("lower_name", node.lower()) or [node]
         return [Need("node", WRITE, name) for name in names]
 
-
-@frozen
-class RegisterService(Command[Instance | None]):
-    """Add a service to a known node, or replace the one with the same ID.
-
-    Existing checks keep their status, also those that the new definition does not have. New ones
-    start with the `status` of their definition.
-    """
-
-    node: str = field(validator=check_name)
-    service: Service = field(validator=instance_of(Service))
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-    keep_checks: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """Keep the checks that the service has, and ignore those of `service`: for callers that only
-    know the description of a service, such as a failover script that changes its tags."""
-
-    @service.validator
-    def _check_replication(self, _attribute: object, value: Service) -> None:
-        if value.replication != RAFT:
-            raise ValueError("a service with gossip replication must be registered with its agent")
-
-    def apply(self, db: Store) -> Instance | None:
-        """See `Command.apply`."""
-        record, service, index = require_node(db, self.node), self.service, db.applied
-        if (known_id := record.service_to_change(service.id)) != service.id:
-            service = evolve_unchecked(service, id=known_id)
-        old = new = record.instances.get(service.id)
-        check_cas(self.cas, old and old.service, _SERVICE, service.id, self.node)
-        if self.keep_checks and old is not None:
-            service = evolve_unchecked(service, checks=old.service.checks)
-        defined = service.named_checks()
-        for check_id in defined:
-            _require_free(record, check_id, service.id)
-        checks = _checks_of(service.name, defined, old, index)
-        if old is None or old.service != service or old.checks != checks:
-            view, created = record.view, index if old is None else old.create_index
-            if old is not None and old.service == service:
-                service = old.service
-            else:
-                service = evolve_unchecked(service, create_index=created, modify_index=index)
-            new = Instance(view.node, service, view.health, checks, created, index, view.checks)
-            db[SERVICE_TABLE].put(old, new)
-        return new if db.in_transaction else None
-
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        before = _service_name(db, self.node, self.service.id)
-        names = dict.fromkeys((self.service.name, before or self.service.name))
+    def _needs_for_service(self, node: str, service: Service) -> list[Need]:
+        old = self._instance_to_change(node, service.id)
+        names = dict.fromkeys((service.name, old.service.name if old else service.name))
         return [Need("service", WRITE, name) for name in names]
 
+    def _needs_for_check(self, node: str, check: CheckState, service_id: str) -> list[Need]:
+        owners = [self._instance_to_change(node, service_id) if service_id else None]
+        found = self._check_to_change(node, check.id)
+        return [self._need(node, owner) for owner in (*owners, *(found or ())[:1])]
 
-@frozen
-class DeregisterService(Command[None]):
-    """Remove a service with its checks; an unknown one is an error only with `cas`."""
+    def _needs_for_agent(self, node: Node, service: Service | None) -> list[Need]:
+        wanted = [Need("node", WRITE, node.name)]
+        wanted += self._needs_for_node(node, update=True, keep_identity=False)
+        return wanted + (self._needs_for_service(node.name, service) if service else [])
 
-    node: str = field(validator=check_name)
-    service_id: str = field(validator=check_name)
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+    def _needs_to_sync(
+        self, node: str, service: Service | None, checks: tuple[CheckState, ...]
+    ) -> list[Need]:
+        wanted = self._needs_for_service(node, service) if service else [self._need(node, None)]
+        owners = (self._owner_to_change(node, state.id) for state in checks)
+        return wanted + [self._need(node, owner, remove=True) for owner in owners if owner]
 
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        if (old := _instance(db, self.node, self.service_id)) is not None:
-            check_cas(self.cas, old.service, _SERVICE, self.service_id, self.node)
-            db[SERVICE_TABLE].remove(old)
-        elif self.cas is not None:
-            raise _nothing_to_compare(_SERVICE % (self.service_id, self.node))
+    def _need(self, node: str, owner: Owner | None, *, remove: bool = False) -> Need:
+        name = owner.service.name if isinstance(owner, InstanceRow) else None
+        return need_to_change(self._spelling(node), name, remove=remove)
 
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return _needs_on(db, self.node, _service_name(db, self.node, self.service_id), remove=True)
+    # Commands.
 
+    @needs(_needs_for_node)
+    @quorum.command
+    def register_node(
+        self,
+        node: Node,
+        *,
+        cas: int | None = None,
+        update: bool = True,
+        keep_identity: bool = False,
+    ) -> int:
+        """Add a node, or replace its description; its services and health stay.
 
-def _clip_texts(state: CheckState) -> CheckState:
-    if not isinstance(state, CheckState):
-        return state  # the validator rejects it
-    texts = {name: clip(getattr(state, name)) for name in ("output", "name", "notes")}
-    return evolve_unchecked(state, **texts)
+        A node is also known by its ID. If that comes with a new name, the node of the former name
+        is removed with its services, unless its agent is alive: cloned machines can share an ID.
 
+        Args:
+            node: the description.
+            cas: the modify index that the node must have.
+            update: false to leave a node that exists as it is.
+            keep_identity: true if a node that exists keeps its role, and its ID unless `node` has
+                one. Another ID is then refused while the node's agent is alive.
 
-def _check_state(self: object, attribute: Attribute[Any], value: Any) -> None:
-    instance_of(CheckState)(self, attribute, value)
-    for name, validator in STATE_VALIDATORS.items():
-        validator(value, getattr(fields(CheckState), name), getattr(value, name))
-
-
-STATE_VALIDATORS: dict[str, Validator] = {
-    "id": check_name,
-    "status": instance_of(Status),
-    "output": check_text,
-    "name": check_text,
-    "notes": check_text,
-    "kind": check_optional_name,
-    "extensions": check_extensions,
-}
-
-
-@frozen
-class RegisterCheck(Command[NodeCheck | None]):
-    """Add a check that no agent runs, or replace the one with the same ID."""
-
-    node: str = field(validator=check_name)
-    check: CheckState = field(converter=_clip_texts, validator=_check_state)
-    service_id: str = field(default="", validator=check_optional_name)
-    """Empty for a check of the node, which counts for all its services."""
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-
-    def apply(self, db: Store) -> NodeCheck | None:
-        """See `Command.apply`."""
-        record, check = require_node(db, self.node), self.check
-        owner = record.service_to_change(self.service_id)
-        if owner != NODE and owner not in record.instances:
-            raise unknown_service(self.service_id, self.node)
-        if (known_id := record.check_to_change(check.id)) != check.id:
-            check = evolve_unchecked(check, id=known_id)
-        _put_check(db, record, owner, check, self.cas)
-        return record.check(check.id) if db.in_transaction else None
-
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        before = _owner_name(db, self.node, self.check.id)
-        owner = _service_name(db, self.node, self.service_id) if self.service_id else NODE
-        needs = _needs_on(db, self.node, owner)
-        return needs if before in (None, owner) else (*needs, *_needs_on(db, self.node, before))
-
-    def needs_after(self, db: Store, earlier: Sequence[Command[Any]]) -> Iterable[Need]:
-        """Count a new check to the service that an earlier part registers."""
-        if _owner_name(db, self.node, self.check.id) is None:
-            for service in _new_services(db, self.node, earlier):
-                if service.id == self.service_id:
-                    return _needs_on(db, self.node, service.name)
-        return self.needs(db)
-
-
-@frozen
-class DeregisterCheck(Command[None]):
-    """Remove a check; an unknown one is an error only with `cas`.
-
-    A check that is part of its service's definition returns when the service is registered again.
-    """
-
-    node: str = field(validator=check_name)
-    check_id: str = field(validator=check_name)
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        table = db[SERVICE_TABLE]
-        record = table.find(self.node)
-        if (
-            record is not None
-            and (old := record.state(record.check_to_change(self.check_id))) is not None
-        ):
-            check_cas(self.cas, old, _CHECK, self.check_id, self.node)
-            table.set_check(record, record.owners[old.id], old.id, None)
-        elif self.cas is not None:
-            raise _nothing_to_compare(_CHECK % (self.check_id, self.node))
-
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return _needs_on(db, self.node, _owner_name(db, self.node, self.check_id), remove=True)
-
-
-@frozen
-class SetCheck(Command[None]):
-    """Store the result of a known check."""
-
-    node: str = field(validator=check_name)
-    check_id: str = field(validator=check_name)
-    status: Status = field(validator=instance_of(Status))
-    output: str = field(default="", converter=clip, validator=check_text)
-
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        record = require_node(db, self.node)
-        old = record.state(record.check_to_change(self.check_id))
-        if old is None:
-            raise unknown_check(self.check_id, self.node)
-        if old.status is not self.status or old.output != self.output:
-            state = evolve_unchecked(
-                old, status=self.status, output=self.output, modify_index=db.applied
+        """
+        old, node = self._old_and_new(node, keep_identity=keep_identity)
+        check_cas(cas, old and old.node, "node %r", node.name)
+        if old is not None and not update:
+            return now().index
+        if keep_identity and old and _is_alive(old) and old.lower_id not in ("", node.id.lower()):
+            raise Refused(
+                f"Node name {node.name} is reserved by node {old.node.id}, whose agent is alive: "
+                f"choose another name, or leave out the ID",
+                Refusal.ID_TAKEN,
             )
-            db[SERVICE_TABLE].set_check(record, record.owners[old.id], old.id, state)
+        for row in self._renamed(old, node):
+            self._remove_node(row)
+        self._put_node(old, node, {} if old is None else old.states)
+        return now().index
 
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return _needs_on(db, self.node, _owner_name(db, self.node, self.check_id))
+    @needs(_needs_each_spelling)
+    @quorum.command
+    def deregister_node(self, node: str, *, cas: int | None = None) -> int:
+        """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
+        row = self._find_node(node)
+        _check_removal(cas, row and row.node, "node %r", node)
+        if row is not None:
+            self._remove_node(row)
+        return now().index
 
-    def needs_after(self, db: Store, earlier: Sequence[Command[Any]]) -> Iterable[Need]:
-        """Count a new check to the service that an earlier part registers."""
-        if _owner_name(db, self.node, self.check_id) is None:
-            for service in _new_services(db, self.node, earlier):
-                if self.check_id in service.named_checks():
-                    return _needs_on(db, self.node, service.name)
-        return self.needs(db)
+    @needs(_needs_for_service)
+    @quorum.command
+    def register_service(
+        self, node: str, service: Service, *, cas: int | None = None, keep_checks: bool = False
+    ) -> int:
+        """Add a service to a known node, or replace the one with the same ID.
 
+        As in Consul, this removes no check and changes no status. New checks start with the
+        `status` of their definition. With `keep_checks` the service also keeps the definitions that
+        it has: for callers that only know its description, such as a script that changes its tags.
+        """
+        on, old = self._require_node(node), self._instance_to_change(node, service.id)
+        _require_raft(service)
+        check_cas(cas, old and old.service, _SERVICE, service.id, node)
+        if old is not None:
+            checks = old.service.checks if keep_checks else service.checks
+            service = evolve_unchecked(service, id=old.service.id, checks=checks)
+        states = {} if old is None else dict(old.states)
+        for check_id, check in service.named_checks().items():
+            self._require_free(node, check_id, old)
+            new = CheckState.begin(check_id, check, service.name)
+            if (known := states.get(check_id)) is not None:
+                new = evolve_unchecked(known, name=new.name, notes=new.notes, kind=new.kind)
+            states[check_id] = new
+        self._put_instance(old, on.node.name, service, states)
+        return now().index
 
-@frozen
-class SetNodeHealth(Command[None]):
-    """Store the health of a node as gossip reports it."""
-
-    node: str = field(validator=check_name)
-    status: Status = field(validator=instance_of(Status))
-    output: str = field(default="", converter=clip, validator=check_text)
-
-    def apply(self, db: Store) -> None:
-        """See `Command.apply`."""
-        state = CheckState(GOSSIP_CHECK, self.status, self.output)
-        _put_check(db, require_node(db, self.node), NODE, state, cas=None)
-
-    def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return _needs_on(db, self.node, NODE)
-
-
-@frozen
-class ReadNode(Command[NodeView]):
-    """Read a node, without its instances."""
-
-    reads_only: ClassVar[bool] = True
-
-    node: str = field(validator=check_name)
-
-    def apply(self, db: Store) -> NodeView:
-        """See `Command.apply`."""
-        return require_node(db, self.node).view
-
-    def needs(self, _db: Store) -> Iterable[Need]:
-        """Need nothing: the result has only what the caller may read."""
-        return ()
-
-
-@frozen
-class ReadService(Command[Instance]):
-    """Read an instance."""
-
-    reads_only: ClassVar[bool] = True
-
-    node: str = field(validator=check_name)
-    service_id: str = field(validator=check_name)
-
-    def apply(self, db: Store) -> Instance:
-        """See `Command.apply`."""
-        if (instance := db[SERVICE_TABLE].instance(self.node, self.service_id)) is None:
-            raise unknown_service(self.service_id, self.node)
-        return instance
-
-    def needs(self, _db: Store) -> Iterable[Need]:
-        """Need nothing: the result has only what the caller may read."""
-        return ()
-
-
-@frozen
-class ReadCheck(Command[NodeCheck]):
-    """Read a check."""
-
-    reads_only: ClassVar[bool] = True
-
-    node: str = field(validator=check_name)
-    check_id: str = field(validator=check_name)
-
-    def apply(self, db: Store) -> NodeCheck:
-        """See `Command.apply`."""
-        if (check := db[SERVICE_TABLE].check(self.node, self.check_id)) is None:
-            raise unknown_check(self.check_id, self.node)
-        return check
-
-    def needs(self, _db: Store) -> Iterable[Need]:
-        """Need nothing: the result has only what the caller may read."""
-        return ()
-
-
-def require_node(db: Store, name: str) -> NodeRecord:
-    """Return the record of a node; raise `Refuse` if it is unknown."""
-    if (record := db[SERVICE_TABLE].find(name)) is None:
-        raise Refuse(
-            f"node {name!r} is not in the catalog: register the node first, or wait until the "
-            f"leader has learned of it by gossip",
-            UNKNOWN_NODE,
+    @needs(
+        lambda self, node, service_id: self._need(
+            node, self._instance_to_change(node, service_id), remove=True
         )
-    return record
+    )
+    @quorum.command
+    def deregister_service(self, node: str, service_id: str, *, cas: int | None = None) -> int:
+        """Remove a service with its checks. An unknown one is an error only with `cas`."""
+        row = self._instance_to_change(node, service_id)
+        _check_removal(cas, row and row.service, _SERVICE, service_id, node)
+        if row is not None:
+            self._remove_instance(row)
+        return now().index
+
+    @needs(_needs_for_check)
+    @quorum.command
+    def register_check(
+        self, node: str, check: CheckState, service_id: str = "", *, cas: int | None = None
+    ) -> int:
+        """Add or replace a check that no agent runs: of a service, or else of the node itself."""
+        on = self._require_node(node)
+        owner: Owner | None = self._instance_to_change(node, service_id) if service_id else on
+        if owner is None:
+            raise unknown_service(service_id, node)
+        old = self._require_free(node, check.id, owner)
+        check_cas(cas, old, _CHECK, check.id, node)
+        check = check if old is None else evolve_unchecked(check, id=old.id)
+        self._put_checks(owner, {**owner.states, check.id: check})
+        return now().index
+
+    @needs(
+        lambda self, node, check_id: self._need(
+            node, self._owner_to_change(node, check_id), remove=True
+        )
+    )
+    @quorum.command
+    def deregister_check(self, node: str, check_id: str, *, cas: int | None = None) -> int:
+        """Remove a check. An unknown one is an error only with `cas`.
+
+        One that is part of its service's definition returns when the service is registered again.
+        """
+        found = self._check_to_change(node, check_id)
+        _check_removal(cas, found and found[1], _CHECK, check_id, node)
+        if found is not None:
+            self._remove_check(*found)
+        return now().index
+
+    @needs(lambda self, node, check_id: self._need(node, self._owner_to_change(node, check_id)))
+    @quorum.command
+    def set_check(self, node: str, check_id: str, status: Status, output: str = "") -> int:
+        """Store the result of a known check."""
+        self._require_node(node)
+        if (found := self._check_to_change(node, check_id)) is None:
+            raise unknown_check(check_id, node)
+        owner, old = found
+        new = evolve_unchecked(old, status=status, output=output)
+        self._put_checks(owner, {**owner.states, new.id: new})
+        return now().index
+
+    @needs(lambda self, node: self._need(node, None))
+    @quorum.command
+    def set_node_health(self, node: str, status: Status, output: str = "") -> int:
+        """Store the health of a node as gossip reports it."""
+        on = self._require_node(node)
+        self._require_free(node, GOSSIP_CHECK, on)
+        health = evolve_unchecked(ALIVE, status=status, output=output)
+        self._put_checks(on, {**on.states, GOSSIP_CHECK: health})
+        return now().index
+
+    @needs(_needs_for_agent)
+    @quorum.command
+    def register_agent(self, node: Node, service: Service | None = None) -> int:
+        """Register the node of a living agent, and for a server also its service."""
+        self.register_node(node)
+        self.set_node_health(node.name, ALIVE.status, ALIVE.output)
+        if service is not None:
+            self.register_service(node.name, service)
+        return now().index
+
+    @needs(_needs_to_sync)
+    @quorum.command
+    def sync(
+        self,
+        node: str,
+        service: Service | None,
+        checks: tuple[CheckState, ...],
+        *,
+        retag: bool = True,
+    ) -> int:
+        """Give a service exactly this definition and these checks, as its agent has them.
+
+        A check that another service on the node has moves to this one.
+
+        Args:
+            node: the name of a known node.
+            service: `None` to give the node itself these checks; its health by gossip stays.
+            checks: the checks with their results.
+            retag: false to keep the stored tags, if the service has `enable_tag_override`.
+
+        """
+        own_id = None if service is None else service.id
+        for state in checks:
+            found = self._find_check(self._require_node(node), state.id, exact=True)
+            if found and own_id != (None if isinstance(found[0], NodeRow) else found[0].service.id):
+                if state.id == GOSSIP_CHECK:
+                    self._require_free(node, state.id, None)
+                self._remove_check(*found)
+        on, states = self._require_node(node), {state.id: state for state in checks}
+        if service is None:
+            self._put_checks(on, states | ({GOSSIP_CHECK: on.health} if on.health else {}))
+            return now().index
+        _require_raft(service)
+        old = self._find_instance(on, service.id, exact=True)
+        if old is not None and service.enable_tag_override and not retag:
+            service = evolve_unchecked(service, tags=old.service.tags)
+        self._put_instance(old, on.node.name, service, states)
+        return now().index
+
+    # What a command concerns. On the node of an agent only the exact ID counts. Otherwise a write
+    # that follows a removal would reach another service, for which its sender has no permission.
+
+    def _instance_to_change(self, node: str, id: str) -> InstanceRow | None:
+        on = self._find_node(node)
+        return None if on is None else self._find_instance(on, id, exact=on.health is not None)
+
+    def _check_to_change(self, node: str, id: str) -> tuple[Owner, CheckState] | None:
+        on = self._find_node(node)
+        return None if on is None else self._find_check(on, id, exact=on.health is not None)
+
+    def _owner_to_change(self, node: str, check_id: str) -> Owner | None:
+        found = self._check_to_change(node, check_id)
+        return None if found is None else found[0]
+
+    def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
+        """Return the node that is replaced, and the new one with the spelling of its name."""
+        old = self._find_node(node.name)
+        if old is not None and keep_identity:
+            node = evolve_unchecked(node, role=old.node.role, id=node.id or old.node.id)
+        if old is None or old.node.name == node.name:
+            return old, node
+        if node.id and (node.id != old.node.id or old.health is not None):
+            return None, node  # it may be an agent's, which needs the spelling that gossip has
+        return old, evolve_unchecked(node, name=old.node.name)
+
+    def _renamed(self, old: NodeRow | None, node: Node) -> list[NodeRow]:
+        """Return the nodes that are removed, because this one takes their ID."""
+        if not node.id or (old is not None and old.lower_id == node.id.lower()):
+            return []
+        rows = self.node_rows.where("lower_id", node.id.lower()).values()
+        return [row for row in rows if not _is_alive(row)]
+
+    def _require_node(self, name: str) -> NodeRow:
+        if (row := self._find_node(name)) is None:
+            raise Refused(
+                f"node {name!r} is not in the catalog: register the node first, or wait until the "
+                f"leader has learned of it by gossip",
+                UNKNOWN_NODE,
+            )
+        return row
+
+    def _require_free(self, node: str, check_id: str, owner: Owner | None) -> CheckState | None:
+        """Return the owner's check with this ID. Refuse an ID that is in use elsewhere."""
+        other, state = self._check_to_change(node, check_id) or (owner, None)
+        if other is not owner:
+            whose = f"service {other.service.id!r}" if isinstance(other, InstanceRow) else None
+            raise Refused(
+                f"check {check_id!r} on node {self._spelling(node)!r} belongs to "
+                f"{whose or 'the node itself'}: choose another check id",
+                CHECK_TAKEN,
+            )
+        return state
+
+    def _spelling(self, node: str) -> str:
+        return row.node.name if node and (row := self._find_node(node)) else node
+
+    def _nodes_with(self, meta: Pairs) -> list[NodeRow]:
+        return [row for row in self.node_rows.scan().values() if has_meta(row.node, meta)]
 
 
-def unknown_service(service_id: str, node: str) -> Refuse:
+def has_meta(one: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
+    """Return true if a node or a service has all of this metadata."""
+    return all(one.meta.get(key) == value for key, value in wanted)
+
+
+def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
+    """Return each of these names of services once, with all the tags that come with it."""
+    found: dict[str, set[str]] = {}
+    for name, tags in listings:
+        found.setdefault(name, set()).update(tags)
+    return {name: tuple(sorted(found[name])) for name in sorted(found)}
+
+
+def readable(tags: Tags, reader: Caller) -> Tags:
+    """Return the services that a caller may read."""
+    if reader.reads_all("service"):
+        return tags
+    return {name: one for name, one in tags.items() if reader.may_read("service", name)}
+
+
+def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need:
+    """Return the need to change a service, or a check of it.
+
+    Args:
+        node: where it is registered.
+        name: that of the service. Without one, the permission for the node counts.
+        remove: true if the permission for the node is enough in any case.
+
+    """
+    on_node = Need("node", WRITE, node)
+    return Need("service", WRITE, name, instead=on_node if remove else None) if name else on_node
+
+
+def unknown_service(service_id: str, node: str) -> Refused:
     """Return the refusal of a command for an unknown service."""
     text = f"node {node!r} has no service {service_id!r}: register it first"
-    return Refuse(text, UNKNOWN_SERVICE)
+    return Refused(text, UNKNOWN_SERVICE)
 
 
-def unknown_check(check_id: str, node: str) -> Refuse:
+def unknown_check(check_id: str, node: str) -> Refused:
     """Return the refusal of a command for an unknown check."""
-    return Refuse(
+    return Refused(
         f"neither node {node!r} nor a service on it has a check {check_id!r}: register it first, "
         f"alone or with its service",
         UNKNOWN_CHECK,
     )
 
 
-def _nothing_to_compare(what: str) -> Refuse:
-    return Refuse(f"{what} does not exist, so it has no index", Refusal.CONFLICT)
+def _check_removal(cas: int | None, old: object, what: str, *names: str) -> None:
+    if cas is not None and old is None:
+        raise Refused(f"{what % names} does not exist, so it has no index", Refusal.CONFLICT)
+    check_cas(cas, old, what, *names)
 
 
-def _require_free(record: NodeRecord, check_id: str, owner: str) -> None:
-    """Refuse a check whose ID is in use elsewhere on the node."""
-    other = record.owners.get(record.check_to_change(check_id), owner)
-    if other != owner:
-        whose = f"service {other!r}" if other else "the node itself"
-        raise Refuse(
-            f"check {check_id!r} on node {record.view.node.name!r} belongs to {whose}: choose "
-            f"another check id",
-            CHECK_TAKEN,
-        )
+def _require_raft(service: Service) -> None:
+    if service.replication != RAFT:
+        raise ValueError("a service with gossip replication must be registered with its agent")
 
 
-def _put_check(
-    db: Store, record: NodeRecord, owner: str, check: CheckState, cas: int | None
-) -> None:
-    _require_free(record, check.id, owner)
-    old = record.state(check.id)
-    check_cas(cas, old, _CHECK, check.id, record.view.node.name)
-    if old != check:
-        db[SERVICE_TABLE].set_check(record, owner, check.id, written(check, old, db.applied))
+def _is_alive(row: NodeRow) -> bool:
+    """Return whether a node has an agent that has not failed."""
+    return row.health is not None and row.health.status is not Status.CRITICAL
 
 
-def _checks_of(
-    service: str, defined: Mapping[str, Check], old: Instance | None, index: int
-) -> tuple[CheckState, ...]:
-    """Return the checks of a service that is registered in place of `old`.
-
-    Registering a service removes no check, as in Consul: a client that changes its tags need not
-    know its checks. `DeregisterCheck` removes them.
-    """
-    known = {} if old is None else {state.id: state for state in old.checks}
-    checks = []
-    for check_id, check in defined.items():
-        new = CheckState.begin(check_id, check, service, index)
-        state = known.pop(check_id, new)
-        if (state.name, state.notes, state.kind) != (new.name, new.notes, new.kind):
-            state = evolve_unchecked(
-                state, name=new.name, notes=new.notes, kind=new.kind, modify_index=index
-            )
-        checks.append(state)
-    return (*checks, *(known[check_id] for check_id in sorted(known)))
-
-
-def needs_to_change(node: str, name: str | None, *, remove: bool = False) -> tuple[Need, ...]:
-    """Return the need to change a service, or a check of it.
-
-    Args:
-        node: where it is registered.
-        name: that of the service; empty: the node itself; `None`: it is unknown, so that only the
-            node's permission counts.
-        remove: true if the permission for the node is enough.
-
-    """
-    on_node = Need("node", WRITE, node)
-    if not name:
-        return (on_node,)
-    return (Need("service", WRITE, name, instead=on_node if remove else None),)
-
-
-def _needs_on(db: Store, node: str, name: str | None, *, remove: bool = False) -> tuple[Need, ...]:
-    """See `needs_to_change`. The rules for the node's own spelling count, not the sender's."""
-    return needs_to_change(db[SERVICE_TABLE].node_names.of(node), name, remove=remove)
-
-
-def _instance(db: Store, node: str, service_id: str) -> Instance | None:
-    """Return the instance that a write concerns."""
-    record = db[SERVICE_TABLE].find(node)
-    return None if record is None else record.instances.get(record.service_to_change(service_id))
-
-
-def _service_name(db: Store, node: str, service_id: str) -> str | None:
-    instance = _instance(db, node, service_id)
-    return None if instance is None else instance.service.name
-
-
-def _owner_name(db: Store, node: str, check_id: str) -> str | None:
-    """Return the name of a check's service; empty: it is the node's; `None`: it is unknown."""
-    record = db[SERVICE_TABLE].find(node)
-    check = None if record is None else record.check(record.check_to_change(check_id))
-    if check is None:
-        return None
-    return NODE if check.service is None else check.service.name
-
-
-def _new_services(db: Store, node: str, commands: Sequence[Command[Any]]) -> list[Service]:
-    """Return the services that these commands add to a node, the last one first."""
-    return [
-        one.service
-        for one in reversed(commands)
-        if isinstance(one, RegisterService)
-        and one.node.lower() == node.lower()
-        and _service_name(db, node, one.service.id) is None
-    ]
+def _node_check(on: NodeRow, owner: Owner, state: CheckState) -> NodeCheck:
+    return NodeCheck(on.node, owner.service if isinstance(owner, InstanceRow) else None, state)

@@ -9,14 +9,27 @@ node and the results of their checks: everything that a consumer needs to choose
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterable, Mapping
 from sys import intern
-from typing import Any, ClassVar
+from typing import Any, Final
 
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
+from catalog.limits import (
+    OUTPUT_CHARS_MAX,
+    Immutable,
+    check_name,
+    check_optional_name,
+    check_text,
+    clip,
+    frozen_mapping,
+    mapping_field,
+    strings,
+)
 from catalog.members import Role
+from catalog.needs import WRITE, Caller, Need
 from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status, worst
 from catalog.registry.services.credentials import public_check
 from catalog.registry.services.limits import (
@@ -28,10 +41,7 @@ from catalog.registry.services.limits import (
     check_tags,
     check_weight,
 )
-from catalog.limits import check_name, check_optional_name, frozen_mapping, mapping_field, strings
-from catalog.needs import WRITE, Caller, Need
 from catalog.unchecked import evolve_unchecked
-from catalog.store.changes import ChangeKind
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
@@ -63,7 +73,7 @@ PASSING = Status.PASSING
 
 
 @frozen
-class Service:
+class Service(Immutable):
     """An instance of a service, as it is registered on a node."""
 
     name: str = field(validator=check_name)
@@ -148,7 +158,7 @@ class Service:
 
 
 @frozen
-class Node:
+class Node(Immutable):
     """A machine on which services run; each agent is a node."""
 
     name: str = field(validator=check_name)
@@ -173,39 +183,53 @@ def _default_name(self: CheckState) -> str:
 
 
 @frozen
-class CheckState:
-    """A check with its last result, as the catalog stores it.
+class CheckState(Immutable):
+    """A check with its last result, as the catalog stores it."""
 
-    It has no validators, because servers make such values while they apply log entries, which must
-    not fail. `RegisterCheck` validates those that users make.
-    """
-
-    id: str
-    status: Status
-    output: str = ""
-    name: str = field(default=Factory(_default_name, takes_self=True))
+    id: str = field(validator=check_name)
+    status: Status = field(validator=instance_of(Status))
+    output: str = field(default="", validator=check_text)
+    name: str = field(default=Factory(_default_name, takes_self=True), validator=check_text)
     """Shown to users; by default the ID."""
-    notes: str = ""
-    kind: str = ""
+    notes: str = field(default="", validator=check_text)
+    kind: str = field(default="", validator=check_optional_name)
     """The type of the check: `ttl`, `http`, ...; empty if no agent runs it."""
-    extensions: Mapping[str, str] = field(factory=dict, converter=frozen_mapping, hash=False)
+    extensions: Mapping[str, str] = mapping_field(check_extensions)
     """See `Service.extensions`."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
     """Comparisons ignore both indexes."""
 
     @classmethod
-    def begin(cls, id: str, check: Check, service: str, index: int = 0) -> CheckState:
-        """Return the state of a check that has no result yet, and is registered at `index`."""
-        name = check.name or (f"Service {service!r} check" if service else id)
-        return cls(id, check.status, "", intern(name), check.notes, check.KIND, {}, index, index)
+    def begin(cls, id: str, check: Check, service: str) -> CheckState:
+        """Return the state of a check that has no result yet."""
+        name = intern(check.name or (f"Service {service!r} check" if service else id))
+        return evolve_unchecked(
+            ALIVE,
+            id=id,
+            status=check.status,
+            output="",
+            name=name,
+            notes=check.notes,
+            kind=check.KIND,
+        )
+
+    def clipped(self) -> CheckState:
+        """Return this state with texts of at most `OUTPUT_CHARS_MAX` characters."""
+        if max(len(self.output), len(self.name), len(self.notes)) <= OUTPUT_CHARS_MAX:
+            return self
+        texts = {name: clip(getattr(self, name)) for name in ("output", "name", "notes")}
+        return evolve_unchecked(self, **texts)
+
+
+ALIVE: Final = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
+FAILED: Final = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")
+"""The health of a node by gossip, with Consul's texts, because people search logs for them."""
 
 
 @frozen
-class Instance:
+class Instance(Immutable):
     """A service with its node and the results of their checks."""
-
-    ENCODE_ONCE: ClassVar[bool] = True
 
     node: Node
     service: Service
@@ -299,10 +323,8 @@ class NodeCheck:
 
 
 @frozen
-class View:
+class View(Immutable):
     """The instances of a service at an index, sorted by node and ID."""
-
-    ENCODE_ONCE: ClassVar[bool] = True
 
     index: int
     """Increases when this service changes; while it has instances, only then."""
@@ -318,7 +340,8 @@ class View:
             for one in self.instances
             if (not healthy or one.healthy) and (tag is None or tag in one.service.tags)
         ]
-        return View(self.index, self.name, tuple(instances))
+        is_all = len(instances) == len(self.instances) and type(self) is View
+        return self if is_all else View(self.index, self.name, tuple(instances))
 
     def visible_to(self, caller: Caller) -> View:
         """See `Caller.visible`. Nobody may take a missing permission for a missing service."""
@@ -326,7 +349,18 @@ class View:
             return self
         caller.disclose()
         caller.may_read("service", self.name)  # so `filtered` does not show whether it exists
-        return evolve_unchecked(self, instances=caller.visible(self.instances))
+        shown = caller.visible(self.instances) or ()
+        return (
+            self if len(shown) == len(self.instances) else evolve_unchecked(self, instances=shown)
+        )
+
+
+class ChangeKind(enum.Enum):
+    """The kind of a change."""
+
+    ADDED = "added"
+    UPDATED = "updated"
+    REMOVED = "removed"
 
 
 @frozen

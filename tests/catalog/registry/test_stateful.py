@@ -2,53 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import pytest
+from attrs import frozen
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from catalog import Feature
-from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.registry.coordinates import Coordinate
-from catalog.features.kv.commands import (
+from catalog.errors import Refused
+from catalog.registry.calls import Reply
+from catalog.registry.coordinates import Coordinate, Coordinates
+from catalog.registry.keys.part import Keys
+from catalog.registry.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import CheckState, Node, Service, View
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.sessions.values import Behaviour, SessionRecord
+from catalog.registry.standard import Registry
+from catalog.registry.steps import (
     Acquire,
+    CreateSession,
     DeleteKey,
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    DestroySession,
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
     PutKey,
     ReadKey,
-    Release,
-)
-from catalog.features.kv.queries import Get, Items
-from catalog.features.kv.table import KEY_TABLE
-from catalog.registry.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
-from catalog.features.services.commands import (
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
     RegisterCheck,
     RegisterNode,
     RegisterService,
-    SetCheck,
-    SetNodeHealth,
+    Release,
 )
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
-from catalog.features.services.table import SERVICE_TABLE
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
-from catalog.registry.sessions.values import Behaviour, SessionRecord
-from catalog.store.command import Applied, Command
-from catalog.store.query import QueryRequest
-from catalog.store.schema import FeatureSet
-from catalog.registry.transactions import Batch, Transaction
-from catalog.store.write import encode
-from catalog.watch.local_copy import LocalCopy
-from quorum.core.messages import Entries
-from tests.catalog.stores import FEATURES, Registry
+from catalog.registry.transactions import Transactions
+from tests.catalog.registry.services.steps import instances, node_names
+from tests.catalog.stores import Store
 
 pytestmark = pytest.mark.long
 
@@ -59,19 +52,32 @@ CHECKS = ("c1", "c2")
 KEYS = ("a", "a/1", "a/2", "b")
 PREFIXES = ("", "a", "a/", "b", "zz")
 SESSIONS = ("s1", "s2", "s3")
-READS: tuple[QueryRequest[Any], ...] = (
-    *(Lookup(name, healthy=False) for name in NAMES),
-    *(GetNode(name) for name in NODES),
-    *(Get(key) for key in KEYS),
-    *(Items(prefix) for prefix in PREFIXES),
-    *(Checks(status) for status in (None, *Status)),
-    *(GetSession(name) for name in SESSIONS),
-    *(Sessions(name) for name in ("", *NODES)),
-    Nodes(),
-    Nodes(instances=False),
-    Coordinates(),
-    Services(),
+READS: tuple[tuple[Any, tuple[Any, ...], dict[str, Any]], ...] = (
+    *((Services.lookup, (name,), {}) for name in NAMES),
+    *((Services.node, (name,), {}) for name in NODES),
+    *((Keys.get, (key,), {}) for key in KEYS),
+    *((Keys.items, (prefix,), {}) for prefix in PREFIXES),
+    *((Services.checks, (), {"status": status}) for status in (None, *Status)),
+    *((Sessions.get, (name,), {}) for name in SESSIONS),
+    *((Sessions.all, (name,), {}) for name in ("", *NODES)),
+    *((Services.nodes, (), {"instances": one}) for one in (True, False)),
+    (Coordinates.find, (), {}),
+    (Services.names, (), {}),
 )
+
+
+@frozen
+class Do:
+    """A command that is no step of transactions."""
+
+    command: Any
+    args: tuple[Any, ...]
+
+
+def calls(command: Any, *args: st.SearchStrategy[Any]) -> st.SearchStrategy[Do]:
+    """Draw calls of a command."""
+    return st.builds(Do, st.just(command), st.tuples(*args))
+
 
 nodes = st.sampled_from(NODES)
 statuses = st.sampled_from(Status)
@@ -89,12 +95,10 @@ keys = st.sampled_from(KEYS)
 values = st.sampled_from((b"1", b"2"))
 sessions = st.sampled_from(SESSIONS)
 cas = st.none() | st.integers(0, 40)
-catalog_operations: st.SearchStrategy[Command[Any]] = st.one_of(
+catalog_operations: st.SearchStrategy[Any] = st.one_of(
     st.builds(RegisterService, nodes, services),
     st.builds(RegisterService, nodes, services),
-    st.builds(SetCheck, nodes, st.sampled_from(CHECKS), statuses, outputs),
     st.builds(RegisterNode, st.builds(Node, nodes, st.sampled_from(("10.0.0.1", "10.0.0.2")))),
-    st.builds(SetNodeHealth, nodes, statuses, outputs),
     st.builds(
         RegisterCheck,
         nodes,
@@ -104,14 +108,23 @@ catalog_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(DeregisterCheck, nodes, st.sampled_from((*CHECKS, "c3", GOSSIP_CHECK))),
     st.builds(DeregisterService, nodes, st.sampled_from(IDS)),
     st.builds(DeregisterNode, nodes),
-    st.builds(
-        SetCoordinates,
-        st.builds(Coordinate, nodes, st.just((0.0,)), st.sampled_from((0.1, 0.2))).map(
-            lambda one: [one]
-        ),
+)
+states = st.builds(CheckState, st.sampled_from((*CHECKS, "c3")), statuses, outputs)
+other_commands = st.one_of(
+    calls(Services.set_check, nodes, st.sampled_from(CHECKS), statuses, outputs),
+    calls(Services.set_node_health, nodes, statuses, outputs),
+    calls(
+        Services.sync,
+        nodes,
+        st.none() | services,
+        st.lists(states, unique_by=lambda one: one.id, max_size=2).map(tuple),
+    ),
+    calls(
+        Coordinates.update,
+        st.tuples(st.builds(Coordinate, nodes, st.just((0.0,)), st.sampled_from((0.1, 0.2)))),
     ),
 )
-key_operations: st.SearchStrategy[Command[Any]] = st.one_of(
+key_operations: st.SearchStrategy[Any] = st.one_of(
     st.builds(
         CreateSession,
         st.builds(
@@ -133,12 +146,12 @@ key_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(DeleteKey, st.sampled_from(("", "a", "a/", "zz")), recurse=st.just(True)),
 )
 operations = catalog_operations | key_operations
-pauses = st.sampled_from((0, 0, 1, 500, 1000, 60_000, 15 * 60_000))
-"""Milliseconds of cluster time between two entries."""
+pauses = st.sampled_from((0, 0, 0.125, 0.5, 1, 60, 900))
+"""Seconds of cluster time between two entries."""
 
 
-def runs_of(operations: st.SearchStrategy[Command[Any]]) -> st.SearchStrategy[Any]:
-    """Draw entries with these operations, alone and in batches and transactions."""
+def runs_of(operations: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    """Draw entries with these operations, alone and in transactions."""
     steps = st.one_of(
         operations,
         operations,
@@ -147,13 +160,13 @@ def runs_of(operations: st.SearchStrategy[Command[Any]]) -> st.SearchStrategy[An
         st.builds(ExpectHolder, keys, sessions),
         st.builds(ExpectAbsent, keys),
     )
-    commands: st.SearchStrategy[Command[Any]] = st.one_of(
+    commands: st.SearchStrategy[Any] = st.one_of(
         operations,
         operations,
-        st.builds(Batch, st.lists(operations, min_size=1, max_size=4)),
-        st.builds(Transaction, st.lists(steps, min_size=1, max_size=4)),
+        other_commands,
+        st.lists(steps, min_size=1, max_size=4).map(tuple),
     )
-    return st.lists(st.tuples(commands.map(encode), pauses), min_size=1, max_size=8)
+    return st.lists(st.tuples(commands, pauses), min_size=1, max_size=8)
 
 
 def copied(value: Any) -> Any:
@@ -175,10 +188,12 @@ class Model:
         self.locks: dict[str, int] = {}
         """Key to how often it was acquired."""
         self.sessions: dict[str, SessionRecord] = {}
-        self.delays: dict[str, int] = {}
+        self.delays: dict[str, float] = {}
         self.coordinates: dict[str, Coordinate] = {}
+        self.moved: list[tuple[str, str]] = []
+        """The checks that the last step has moved to another service."""
 
-    def transact(self, steps: tuple[Any, ...], index: int, stamp: int) -> bool:
+    def transact(self, steps: tuple[Any, ...], index: int, stamp: float) -> bool:
         """Do all steps or none."""
         before = {name: copied(value) for name, value in self.__dict__.items()}
         done = [self.do(step, index, stamp) for step in steps]
@@ -186,8 +201,9 @@ class Model:
             self.__dict__ = before
         return all(done)
 
-    def do(self, step: Any, index: int, stamp: int) -> bool:
+    def do(self, step: Any, index: int, stamp: float) -> bool:
         """Do a step with all that follows from it; return whether it could be done."""
+        self.moved = []
         done = self.catalog(step)
         if done is None:
             done = self.kv(step, index, stamp)
@@ -205,7 +221,7 @@ class Model:
                 self.nodes.pop(name, None)
                 self.coordinates.pop(name, None)
                 self.services = {key: one for key, one in self.services.items() if key[0] != name}
-            case SetNodeHealth(name, status, output):
+            case Do(Services.set_node_health, (name, status, output)):
                 if name not in self.nodes:
                     return False
                 self.nodes[name][1][GOSSIP_CHECK] = (status, output)
@@ -213,7 +229,7 @@ class Model:
                 return self.register(name, service)
             case DeregisterService(name, service_id):
                 self.services.pop((name, service_id), None)
-            case SetCheck(name, check_id, status, output):
+            case Do(Services.set_check, (name, check_id, status, output)):
                 checks = self.checks_with(name, check_id)
                 if checks is None:
                     return False
@@ -224,7 +240,9 @@ class Model:
                 checks = self.checks_with(name, check_id)
                 if checks is not None:
                     del checks[check_id]
-            case SetCoordinates((one,)):
+            case Do(Services.sync, (name, service, checks)):
+                return self.sync(name, service, checks)
+            case Do(Coordinates.update, ((one,),)):
                 if one.node in self.nodes:
                     self.coordinates[one.node] = one
             case _:
@@ -257,6 +275,23 @@ class Model:
         ]
         return True
 
+    def sync(self, name: str, service: Service | None, states: tuple[CheckState, ...]) -> bool:
+        """Give a service or a node exactly these checks. One that moves is removed first."""
+        if name not in self.nodes:
+            return False
+        own = (
+            self.nodes[name]
+            if service is None
+            else self.services.setdefault((name, service.id), [service, {}])
+        )
+        for state in states:
+            if (home := self.checks_with(name, state.id)) not in (None, {}) and home is not own[1]:
+                del home[state.id]
+                self.moved.append((name, state.id))
+        health = {key: one for key, one in own[1].items() if key == GOSSIP_CHECK}
+        own[:] = service or own[0], health | said(states)
+        return True
+
     def register_check(self, name: str, check: CheckState, service_id: str) -> bool:
         """Enter a check of a node or of a service on it."""
         home = self.checks_with(name, check.id)
@@ -269,7 +304,7 @@ class Model:
         target[check.id] = (check.status, check.output)
         return True
 
-    def kv(self, step: Any, index: int, stamp: int) -> bool:
+    def kv(self, step: Any, index: int, stamp: float) -> bool:
         """Apply a step on keys or sessions."""
         match step:
             case CreateSession(session):
@@ -291,7 +326,7 @@ class Model:
                 return self.key(step, index, stamp)
         return True
 
-    def key(self, step: Any, index: int, stamp: int) -> bool:
+    def key(self, step: Any, index: int, stamp: float) -> bool:
         """Apply a step on one key or a prefix."""
         old = self.keys.get(step.key)
         holder = "" if old is None else old["session"]
@@ -329,17 +364,19 @@ class Model:
     def stands(self, session: SessionRecord) -> bool:
         """Return whether a session's node and checks exist, and no check is critical."""
         homes = [self.checks_with(session.node, check_id) for check_id in session.checks]
+        if any((session.node, check_id) in self.moved for check_id in session.checks):
+            return False
         return session.node in self.nodes and all(
             home is not None and home[check_id][0] is not Status.CRITICAL
             for home, check_id in zip(homes, session.checks, strict=True)
         )
 
-    def end(self, session_id: str, index: int, stamp: int) -> None:
+    def end(self, session_id: str, index: int, stamp: float) -> None:
         """End a session."""
         session = self.sessions.pop(session_id)
         for key, one in list(self.keys.items()):
             if one["session"] == session_id:
-                self.delays[key] = stamp + round(1000 * session.lock_delay)
+                self.delays[key] = stamp + session.lock_delay
                 if session.behaviour is Behaviour.DELETE:
                     del self.keys[key]
                 else:
@@ -348,13 +385,19 @@ class Model:
     def content(self, name: str) -> list[Any]:
         """Return what a lookup must contain."""
         return [
-            (self.nodes[node][0], self.nodes[node][1], service, list(checks.items()))
+            (self.nodes[node][0], self.nodes[node][1], service, in_order(service, checks))
             for (node, _), (service, checks) in sorted(self.services.items())
             if service.name == name
         ]
 
 
-def content(registry: Registry, name: str) -> list[Any]:
+def in_order(service: Service, checks: dict[str, Any]) -> list[Any]:
+    """Return first the checks that a service defines, and then the others by ID."""
+    ids = dict.fromkeys((*service.named_checks(), *sorted(checks)))
+    return [(key, checks[key]) for key in ids if key in checks]
+
+
+def content(registry: Store, name: str) -> list[Any]:
     """Return what a lookup does contain, in the model's terms."""
     return [
         (
@@ -363,7 +406,7 @@ def content(registry: Registry, name: str) -> list[Any]:
             one.service,
             list(said(one.checks).items()),
         )
-        for one in registry.lookup(name, healthy=False).instances
+        for one in instances(registry, name)
     ]
 
 
@@ -372,133 +415,89 @@ def said(states: tuple[CheckState, ...]) -> dict[str, tuple[Status, str]]:
     return {state.id: (state.status, state.output) for state in states}
 
 
-class RegistryMachine(RuleBasedStateMachine):
-    """Three replicas of one log, a model, and a subscriber for each service and prefix."""
+def carry_out(store: Store, command: Any) -> bool:
+    """Apply a call, a step alone, or the steps of a transaction; return whether that succeeded."""
+    if not isinstance(command, Do):
+        steps = command if isinstance(command, tuple) else (command,)
+        return store.do(Transactions.apply, steps).ok
+    with suppress(Refused):
+        store.do(command.command, *command.args)
+        return True
+    return False
 
-    FEATURES: Sequence[Feature] = FEATURES
+
+def result_of(reply: Reply[Any]) -> Any:
+    """Return a result without its index."""
+    return reply.value.instances if isinstance(reply.value, View) else reply.value
+
+
+class RegistryMachine(RuleBasedStateMachine):
+    """Two replicas of one log, of which only the first answers reads in between, and a model."""
+
+    REGISTRY: Any = Registry
     MODEL = Model
     READS = READS
-    COARSE: tuple[type, ...] = (Services,)
-    """Reads that wake a little more often than their answer changes."""
+    COARSE: tuple[Any, ...] = (Services.names,)
+    """Reads whose index rises a little more often than their answer changes."""
 
     @initialize()
     def start(self) -> None:
         """Begin with two healthy nodes."""
         self.model = self.MODEL()
-        self.decode = FeatureSet(self.FEATURES).decode
-        self.replicas = [Registry(self.FEATURES, changes_max=size) for size in (2, 6, 1000)]
-        self.caches = {name: LocalCopy(SERVICE_TABLE) for name in NAMES}
-        self.copies = {prefix: LocalCopy(KEY_TABLE) for prefix in PREFIXES}
+        self.replicas = [Store(self.REGISTRY()) for _ in range(2)]
         self.fences: dict[str, tuple[int, int]] = {}
-        self.applied = self.stamp = 0
         for name in NODES:
-            self.apply([(encode(RegisterNode(Node(name, "10.0.0.1"))), 0)])
-            self.apply([(encode(SetNodeHealth(name, Status.PASSING)), 0)])
+            health = Do(Services.set_node_health, (name, Status.PASSING, ""))
+            self.apply([(RegisterNode(Node(name, "10.0.0.1")), 0), (health, 0)])
 
     @rule(entries=runs_of(operations))
-    def apply(self, entries: list[tuple[bytes, int]]) -> None:
-        """Apply a run: to one replica whole, to the others entry by entry."""
-        first, count = self.applied + 1, len(entries)
-        self.applied += count
-        stamps = []
-        for _, pause in entries:
-            self.stamp += pause
-            stamps.append(self.stamp)
-        payloads = tuple(payload for payload, _ in entries)
-        run = Entries(first, (1,) * count, tuple(stamps), bytes(count), payloads)
-        whole = self.replicas[0].apply(run)
-        single: list[Applied] = []
-        for index in range(first, first + count):
-            entry = run.slice(index, index + 1)
-            before, swept = self.observe()
-            self.replicas[2].drain()
-            single += self.replicas[2].apply(entry)
-            command = self.decode(entry.payloads[0])
-            self.check_model(index, entry.stamps[0], command, single[-1].ok)
-            self.check_indexes(
-                index, before, swept, exact=not isinstance(command, Batch | Transaction)
-            )
-        assert whole == single
-        assert whole == self.replicas[1].apply(run)
+    def apply(self, entries: list[tuple[Any, float]]) -> None:
+        """Apply some commands to all replicas, and to the model."""
+        first, after = self.replicas[0], self.observe()
+        for command, pause in entries:
+            for replica in self.replicas:
+                replica.time += pause
+            (ok,) = {carry_out(replica, command) for replica in self.replicas}
+            is_transaction = isinstance(command, tuple)
+            do = self.model.transact if is_transaction else self.model.do
+            assert ok == do(command, first.index, first.time)
+            before, after = after, self.observe()
+            self.check_indexes(before, after, exact=not is_transaction)
 
-    def observe(self) -> tuple[list[tuple[Any, int, Any]], int]:
-        """Return what every read finds, and up to where deletions are forgotten."""
-        registry = self.replicas[2]
-        found = []
-        for read in self.READS:
-            value, index, topics = registry.find(read)
-            found.append((value.instances if isinstance(read, Lookup) else value, index, topics))
-        return found, registry[KEY_TABLE].swept_index
+    def observe(self) -> list[tuple[Any, int, Any]]:
+        """Return what every read finds, with its index and the topics that its watch waits for."""
+        store, found = self.replicas[0], []
+        for query, args, kwargs in self.READS:
+            reply = store.read(query, *args, **kwargs)
+            found.append((result_of(reply), reply.index, store.depends))
+        return found
 
-    def check_model(self, index: int, stamp: int, command: Command[Any], ok: bool) -> None:
-        """Do the same to the model, and compare the answer."""
-        match command:
-            case Batch(parts):
-                done = [self.model.do(one, index, stamp) for one in parts]
-                assert ok == all(done)
-            case Transaction(steps):
-                assert ok == self.model.transact(steps, index, stamp)
-            case _:
-                assert ok == self.model.do(command, index, stamp)
-
-    def check_indexes(
-        self, index: int, before: list[tuple[Any, int, Any]], swept: int, *, exact: bool
-    ) -> None:
-        """Check that an index moves, and readers are woken, exactly when a result changes.
+    def check_indexes(self, before: list[Any], after: list[Any], *, exact: bool) -> None:
+        """Check that an index moves exactly when a result changes, and that its watch wakes then.
 
         A command with several steps may change a value and change it back, which counts as a
         change. `exact` allows for that.
         """
-        topics = self.replicas[2].drain()
-        touched = set(topics) | {
-            (table, "prefix", prefix)
-            for table, kind, key in topics
-            if kind == "key"
-            for prefix in PREFIXES
-            if key.startswith(prefix)
-        }
-        after, swept_now = self.observe()
+        store = self.replicas[0]
         for read, (old, was, waiting), (new, now, _) in zip(self.READS, before, after, strict=True):
-            woken = not touched.isdisjoint(waiting)
+            if (new, now) != (old, was):
+                assert not store.changed.isdisjoint(waiting), read
             if new != old:
-                assert woken, read
-                assert index == now, read
+                assert store.index == now, read
             else:
-                assert was <= now <= index, read
-                swept_away = isinstance(read, Get | Items) and swept != swept_now
-                if old and exact and not isinstance(read, self.COARSE) and not swept_away:
-                    assert not woken, read
+                assert was <= now <= store.index, read
+                if old and exact and read[0] not in self.COARSE:
                     assert was == now, read
 
-    @rule(source=st.integers(0, 2), to=st.integers(0, 2))
+    @rule(source=st.integers(0, 1), to=st.integers(0, 1))
     def restore(self, source: int, to: int) -> None:
         """Restore a replica from the snapshot of another, or of itself."""
-        self.replicas[to].restore(self.replicas[source].to_bytes())
-
-    @rule(name=st.sampled_from(NAMES), source=st.integers(0, 2))
-    def subscribe(self, name: str, source: int) -> None:
-        """Bring a subscriber up to date from any replica."""
-        cache, replica = self.caches[name], self.replicas[source]
-        cache.apply(replica.delta(name, cache.index))
-        view = replica.lookup(name, healthy=False)
-        assert view.instances == cache.rows
-        assert cache.index <= view.index
-        if view.instances:
-            assert view.index == cache.index
-
-    @rule(prefix=st.sampled_from(PREFIXES), source=st.integers(0, 2))
-    def subscribe_keys(self, prefix: str, source: int) -> None:
-        """Bring a subscriber to a prefix up to date from any replica."""
-        copy, replica = self.copies[prefix], self.replicas[source]
-        copy.apply(replica.key_delta(prefix, copy.index or None))
-        assert replica.find(Items(prefix))[0] == copy.rows
-        assert not replica.key_delta(prefix, copy.index).size  # or it would be sent for ever
+        self.replicas[to] = self.replicas[source].copy()
 
     @invariant()
     def replicas_are_equal(self) -> None:
-        """Replicas of one log are equal, byte for byte."""
-        first, *others = [replica.to_bytes() for replica in self.replicas]
-        assert all(first == other for other in others)
+        """Replicas of one log are equal."""
+        assert self.replicas[0].state == self.replicas[1].state
 
     @invariant()
     def model_agrees(self) -> None:
@@ -507,9 +506,10 @@ class RegistryMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             for name in NAMES:
                 assert model.content(name) == content(replica, name)
-                for one in replica.lookup(name).instances:
-                    assert worst(state.status for state in one.all_checks) is Status.PASSING
-            items = replica.find(Items(""))[0]
+                for one in instances(replica, name):
+                    status = worst(state.status for state in one.all_checks)
+                    assert one.healthy == (status is Status.PASSING)
+            items = replica.read(Keys.items).value
             found = {
                 one.key: {
                     "value": one.value,
@@ -521,9 +521,9 @@ class RegistryMachine(RuleBasedStateMachine):
             }
             assert model.keys == found
             assert sorted(model.keys) == list(found)
-            assert sorted(model.nodes) == [view.node.name for view in replica.nodes()]
-            assert sorted(model.sessions) == [one.id for one in replica.sessions()]
-            assert list(replica.find(Coordinates())[0]) == [
+            assert sorted(model.nodes) == node_names(replica)
+            assert sorted(model.sessions) == [one.id for one in replica.read(Sessions.all).value]
+            assert list(replica.read(Coordinates.find).value) == [
                 model.coordinates[name] for name in sorted(model.coordinates)
             ]
 
@@ -533,7 +533,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
         The index may skip values, because swept tombstones leave only their highest index.
         """
-        for one in self.replicas[0].find(Items(""))[0]:
+        for one in self.replicas[0].read(Keys.items).value:
             if one.session:
                 assert one.session in self.model.sessions
                 count = self.model.locks[one.key]

@@ -7,11 +7,10 @@ import trio
 import trio.testing
 
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
-from catalog.features.gossip_services import gossip_services
-from catalog.features.local.requests import LocalServices
-from catalog.features.services.queries import Checks, GetNode, Lookup, Services
-from catalog.features.services.table import SERVICE_TABLE
-from catalog.wan.requests import Datacenters
+from catalog.node.local.registrar import Registrar
+from catalog.node.lookups import Lookups
+from catalog.registry.services.part import Services
+from catalog.wan.route import Wan
 from tests.catalog.conftest import PATIENCE
 
 
@@ -86,16 +85,16 @@ async def test_keys_sessions_and_locks_say_that_they_need_servers(pair):
         with pytest.raises(ServersNeeded):
             async with ann.subscribe_keys() as keys:
                 await anext(keys)
-        assert ["dc1"] == [one.name for one in await ann.ask(Datacenters())]
+        assert ["dc1"] == [one.name for one in await ann.call(Wan.datacenters)]
 
 
 async def test_a_service_that_does_not_fit_is_refused(agents):
     """The earlier registration stays."""
-    ann = await agents.start("ann", serverless=True, features=[gossip_services(bytes_max=16_384)])
+    ann = await agents.start("ann", serverless=True, gossip_services_bytes_max=16_384)
     await ann.register(web("one"))
     with pytest.raises(ValueError, match="too large for gossip"):
         await ann.register(web("one", meta={f"k{n}": "v" * 500 for n in range(40)}))
-    assert (web("one"),) == await ann.ask(LocalServices())
+    assert (web("one"),) == await ann.call(Registrar.services)
     assert ["one"] == ids(await ann.lookup("web"))
 
 
@@ -136,9 +135,9 @@ async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
     for agent in mixed:
         await finds(agent, "stored", "spread", "second")
         assert ("a", "b") == (await agent.services())["web"]
-        assert ["second", "spread"] == ids((await agent.ask(GetNode("x"))).value)
-        assert 1 == [one.node.name for one in (await agent.ask(Checks())).value].count("x")
-    assert ["second", "stored"] == ids(server.node.server.db[SERVICE_TABLE].view("web"))
+        assert ["second", "spread"] == ids((await agent.call(Lookups.node, "x")).value)
+        assert 1 == [one.node.name for one in (await agent.call(Lookups.checks)).value].count("x")
+    assert ["second", "stored"] == ids((await server.read(Services.lookup, "web")).value)
 
 
 async def test_an_instance_can_change_its_replication(mixed, eventually):
@@ -146,8 +145,8 @@ async def test_an_instance_can_change_its_replication(mixed, eventually):
     server, x, _ = mixed
 
     async def kinds():
-        reads = [Lookup("web", replication=kind) for kind in ("raft", "gossip")]
-        return [ids((await x.ask(read)).value) for read in reads]
+        replies = [await x.call(Lookups.lookup, "web", replication=it) for it in ("raft", "gossip")]
+        return [ids(reply.value) for reply in replies]
 
     async def has_moved():
         return await kinds() == [[], ["stored"]]
@@ -176,7 +175,7 @@ async def test_gossip_services_outlive_the_servers(mixed, agents):
         assert ("removed", "early") == await next_change(changes)
     found = await y.lookup("web")
     assert (["late", "stored"], True) == (ids(found), found.cached)
-    assert {"web": ()} == (await y.ask(Services(replication="gossip"))).value
+    assert {"web": ()} == (await y.call(Lookups.services, replication="gossip")).value
     with pytest.raises(Unavailable):
         await y.services()
 

@@ -6,10 +6,9 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import STANDARD, Service, Status, TtlCheck, Unavailable
-from catalog.api import ScopedCatalog
-from catalog.features.local.requests import RegisterLocalCheck
-from catalog.features.services.queries import Checks, Lookup, Nodes, Services
+from catalog import Service, Status, TtlCheck, Unavailable
+from catalog.node.lookups import Lookups
+from catalog.servers.options import ReadOptions
 from catalog.testing import open_cluster
 from tests.catalog.conftest import PATIENCE
 
@@ -19,14 +18,14 @@ WEB = Service("web", replication="gossip")
 @pytest.fixture
 async def cluster(autojump_clock):
     """A server and two client agents."""
-    async with open_cluster(*STANDARD, servers=1, clients=2) as cluster:
+    async with open_cluster(servers=1, clients=2) as cluster:
         yield cluster
 
 
 @pytest.fixture
 async def pair(cluster):
     """The catalogs of the client agents."""
-    return [ScopedCatalog(cluster.nodes[name]) for name in ("c1", "c2")]
+    return [cluster.nodes[name] for name in ("c1", "c2")]
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
@@ -75,7 +74,11 @@ async def test_a_subscriber_sees_the_last_instance_go_without_servers(
         assert () == web.view.instances
 
 
-@pytest.mark.parametrize("query", [Lookup("web"), Services(), Nodes(), Checks()], ids=type)
+@pytest.mark.parametrize(
+    "query",
+    [(Lookups.lookup, "web"), (Lookups.services,), (Lookups.nodes,), (Lookups.checks, None)],
+    ids=lambda query: query[0].__name__,
+)
 async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query, autojump_clock):
     """It waits while nothing changes, misses no change, and its index never goes back."""
     await pair[0].register(Service("web", "gone", replication="gossip"))
@@ -88,14 +91,14 @@ async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query, autoj
         )
         await trio.sleep(1)
         with trio.fail_after(1):
-            reply = await pair[number % 2].ask(evolve(query, after=index))
+            reply = await pair[number % 2].call(*query, ReadOptions(after=index))
         assert reply.index > index
         index = reply.index
         for agent in pair * 2:
             with trio.move_on_after(1) as waited:
-                await agent.ask(evolve(query, after=index))
+                await agent.call(*query, ReadOptions(after=index))
             assert waited.cancelled_caught
-            reply = await agent.ask(evolve(query, after=index, wait=0.1))
+            reply = await agent.call(*query, ReadOptions(after=index, wait=0.1))
             assert reply.index >= index
             index = reply.index
 
@@ -125,7 +128,7 @@ async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(
             Service("web", name, tags=tags, checks=[check], replication="gossip")
         )
     for number in range(5):
-        await provider.ask(RegisterLocalCheck(evolve(check, id=f"disk-{number}")))
+        await provider.register_check(evolve(check, id=f"disk-{number}"))
     await trio.sleep(10)
     assert [5] * 100 == [len(one.node_checks) for one in (await consumer.lookup("web")).instances]
     await provider.maintain()
@@ -151,9 +154,9 @@ async def test_an_agent_remembers_the_others_and_knows_when_it_misses_them(
     agent = await agents.start("c", **settings)
     await agent.register(Service("own"))
     assert (await agent.lookup("own")).partial
-    for read in (Lookup("web"), Services()):
+    for read in (agent.lookup("web"), agent.services()):
         with pytest.raises(Unavailable):
-            await agent.ask(read)
+            await read
 
     other = await agents.start("b", serverless=True, bind=other.address)
     await other.register(WEB)

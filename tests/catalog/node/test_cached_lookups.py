@@ -1,0 +1,152 @@
+"""Lookups that share their agent's copies: cached ones, and those that wait."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from catalog import Service, TtlCheck, Unavailable
+from catalog.node.lookups import Lookups
+from catalog.registry.services.part import Services
+from catalog.servers import copies
+from catalog.servers import servers as servers_module
+from catalog.servers.options import ReadOptions
+from catalog.servers.servers import Servers
+from catalog.testing import open_cluster
+
+CACHED = ReadOptions(max_age=60.0)
+
+
+@pytest.fixture
+async def cluster(autojump_clock):
+    """A server that has one instance of "web", and a client agent."""
+    async with open_cluster(servers=1) as cluster:
+        await cluster.nodes["s1"].register(Service("web", tags=["a"]))
+        yield cluster
+
+
+@pytest.fixture
+def agent(cluster):
+    """The client agent."""
+    return cluster.nodes["c1"]
+
+
+@pytest.fixture
+def asked(monkeypatch) -> list[str]:
+    """The data centre of each lookup that goes to a server."""
+    found, ask = [], Servers._ask
+
+    def counted(self, options, query, *arguments):
+        if query is Services.lookup:
+            found.append(self.datacenter)
+        return ask(self, options, query, *arguments)
+
+    monkeypatch.setattr(Servers, "_ask", counted)
+    return found
+
+
+def followed(agent) -> set[str]:
+    """Return the names of the services of which the agent has a copy."""
+    keys = agent.node.servers.copies._copies
+    return {dict(key[4:])["name"] for key in keys if key[2] is Services.lookup}
+
+
+async def test_only_the_first_lookup_asks(agent, asked, autojump_clock):
+    """After it the agent has a copy, and selects by itself."""
+    first = await agent.call(Lookups.lookup, "web", CACHED)
+    assert (False, 1) == (first.cached, len(first.value.instances))
+    for _ in range(3):
+        await trio.sleep(3)
+        found = await agent.call(Lookups.lookup, "web", CACHED)
+        assert (True, True) == (found.cached, found.known_leader)
+        assert (first.value, first.index) == (found.value, found.index)
+        assert found.age <= 6
+
+    none = await agent.lookup("web", tag="b", max_age=60.0)
+    assert (True, ()) == (none.cached, none.instances)
+    assert 1 == len(asked)
+
+
+async def test_the_second_lookup_finds_the_copy_at_once(agent, autojump_clock):
+    """Consul's clients expect that, even if the watch is answered after the lookup."""
+    assert [False, True] == [(await agent.lookup("web", max_age=60.0)).cached for _ in range(2)]
+
+
+async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
+    agent, asked, autojump_clock
+):
+    """Between two signs of contact the copy may become older than the caller accepts."""
+    await agent.lookup("web", max_age=0.0)
+    await trio.sleep(1.1)
+
+    assert not (await agent.lookup("web", max_age=0.0)).cached
+    assert 2 == len(asked)
+
+
+@pytest.mark.long
+async def test_without_servers_the_copy_answers_and_says_its_age(
+    cluster, agent, monkeypatch, autojump_clock
+):
+    """The copy is used at any age. A service that was never looked up has no copy."""
+    monkeypatch.setattr(servers_module, "CACHE_SECONDS", 10.0)
+    first = await agent.lookup("web", max_age=1.0)
+    await cluster.crash("s1")
+    await trio.sleep(4)
+    found = await agent.lookup("web", max_age=1.0)
+    assert (True, first.instances) == (found.cached, found.instances)
+    await trio.sleep(60)
+    found = await agent.call(Lookups.lookup, "web", ReadOptions(max_age=1.0))
+    assert (True, False) == (found.cached, found.known_leader)
+    assert first.instances == found.value.instances
+    assert 60 < found.age < 75
+
+    with pytest.raises(Unavailable):
+        await agent.lookup("db", max_age=1.0)
+
+    monkeypatch.setattr(servers_module, "CACHE_SECONDS", 600.0)
+    await agent.lookup("web", max_age=1.0)
+    await cluster.start("s1")
+    await trio.sleep(15)
+    found = await agent.lookup("web", max_age=10.0)
+    assert (True, True) == (found.cached, found.age < 10)
+
+
+async def test_other_lookups_go_to_a_server(agent, asked, autojump_clock):
+    """Sorting by distance and blocking queries need a server."""
+    await agent.call(Lookups.lookup, "web", CACHED, near="s1")
+    await agent.call(Lookups.lookup, "web", CACHED, node_meta={"a": "b"})
+    assert set() == followed(agent)
+    await agent.call(Lookups.lookup, "web", ReadOptions(after=2, max_age=60.0))
+
+    assert 3 == len(asked)
+
+
+async def test_copies_are_bounded(agent, monkeypatch, autojump_clock):
+    """Their number and their idle time are limited."""
+    monkeypatch.setattr(copies, "UNUSED_MAX", 20)
+    monkeypatch.setattr(servers_module, "CACHE_SECONDS", 10.0)
+    for number in range(30):
+        await agent.lookup(f"s{number}", max_age=60.0)
+    assert {f"s{number}" for number in range(10, 30)} == followed(agent)
+
+    await trio.sleep(11)
+    assert set() == followed(agent)
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+async def test_equal_blocking_lookups_share_one_reply(agent, replication, autojump_clock):
+    """So an interface encodes it only once, whichever kind of instance has changed."""
+    await agent.register(Service("web", "ill", checks=[TtlCheck(600)], replication=replication))
+    options, replies = ReadOptions(after=(await agent.lookup("web")).index), []
+
+    async def wait() -> None:
+        replies.append(await agent.call(Lookups.lookup, "web", options))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(wait)
+        await trio.sleep(2)
+        await agent.register(Service("web", "new", replication=replication))
+
+    assert ["new", "web"] == [one.service.id for one in replies[0].value.instances]
+    assert 1 == len(set(map(id, replies)))

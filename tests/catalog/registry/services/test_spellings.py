@@ -1,0 +1,74 @@
+"""Names and IDs are found in any case, but those of agents stay apart."""
+
+from __future__ import annotations
+
+import pytest
+
+from catalog.members import MemberHealth
+from catalog.node.reconcile import MemberView, reconcile
+from catalog.registry.services.checks import Status
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import Node, Service
+from tests.catalog.registry.services.steps import Scripted, instances, node_names, undone
+from tests.catalog.stores import Store
+
+
+def test_agents_and_their_services_may_differ_in_case_alone() -> None:
+    """Gossip and the agent count them as two, so the catalog must not drop one of them."""
+    store = Store()
+    store.do(Services.register_agent, Node("A", "", id="1"))
+    store.do(Services.register_node, Node("a", "", id="2"))
+    for name in ("Web", "web"):
+        store.do(Services.register_service, "A", Service(name))
+    store.do(Services.deregister_node, "a")
+
+    assert [("A", "Web"), ("A", "web")] == [one.key for one in instances(store, "WEB")]
+
+
+def test_other_spellings_are_found_after_an_undo_and_in_a_snapshot() -> None:
+    """Otherwise replicas would apply the same command differently."""
+    store = Store(Scripted())
+    store.do(Services.register_node, Node("Host", ""))
+    store.do(Services.register_service, "host", Service("Web"))
+    undone(store, lambda it: it.services.deregister_node("HOST"))
+    copy = store.copy()
+    for one in (store, copy):
+        one.do(Services.register_service, "HOST", Service("WEB", port=80))
+
+    assert [("Host", "Web")] == [one.key for one in instances(copy, "web")]
+    assert store.snapshot() == copy.snapshot()
+
+
+def test_a_repeated_removal_spares_the_other_service_of_an_agent() -> None:
+    """An agent repeats a command whose answer was lost."""
+    store = Store()
+    store.do(Services.register_agent, Node("n", ""))
+    for name in ("Web", "web"):
+        store.do(Services.register_service, "n", Service(name))
+    for _ in range(2):
+        store.do(Services.deregister_service, "n", "web")
+
+    assert [("n", "Web")] == [one.key for one in instances(store, "web")]
+
+
+@pytest.mark.parametrize("was_agent", [True, False])
+def test_an_agent_gets_a_node_with_its_own_spelling(was_agent: bool) -> None:
+    """The leader has nothing more to write then, also while gossip remembers an earlier name."""
+    store, old = Store(), Node("Host", "", id="1" if was_agent else "")
+    members = {"host": MemberView(Node("host", "", id="1"))}
+    store.do(Services.register_node, old)
+    if was_agent:
+        store.do(Services.set_node_health, "Host", Status.PASSING)
+        members["Host"] = MemberView(old, MemberHealth.FAILED)
+
+    def operations():
+        nodes = {one.node.name: one for one in store.read(Services.nodes).value}
+        gone, living = reconcile(nodes, members, leader="s")
+        return gone + living
+
+    for operation in operations():
+        store.do(*operation)
+
+    assert [] == operations()
+    left = ["host"] if was_agent else ["Host", "host"]  # the failed agent has the same ID
+    assert left == node_names(store)
