@@ -1,68 +1,34 @@
-"""The requests with which operators inspect and change a cluster, and their results.
+"""The methods with which operators inspect and change a cluster, and their results.
 
-Send them with `ask`, as in `await registry.ask(Health())`; send `SetAutopilotConfig` with `do`.
+Any agent answers them: `await catalog.call(Operator.health)`. The autopilot's configuration is
+replicated, so it is changed by `await catalog.do(Settings.set_autopilot, config)`.
 """
 
-from catalog.cluster.operator import (
-    GetAutopilotConfig,
-    Health,
-    HealthReport,
-    Peer,
-    Peers,
-    PeersReport,
-    RemovePeer,
-    ServerHealth,
-    TransferLeadership,
-)
-from catalog.members import (
-    AgentDetails,
-    AgentInfo,
-    ChangeKeyring,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    InspectCluster,
-    JoinGossip,
-    KeyAction,
-    KeysReport,
-    Leave,
-    Members,
-    Metrics,
-    Ready,
-    Reload,
-)
-from catalog.cluster.settings import SetAutopilotConfig
-from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
+from catalog.cluster.membership import Membership
+from catalog.cluster.operator import Operator
+from catalog.cluster.reports import HealthReport, Peer, PeersReport, ServerHealth
+from catalog.cluster.status import AgentStatus
+from catalog.members import AgentDetails, AgentInfo, KeyAction, KeysReport
+from catalog.node.control import AgentControl
+from catalog.registry.settings import Settings
+from catalog.wan.route import Wan
+from catalog.wan.view import Datacenter, WanServer
 
 __all__ = [
+    "AgentControl",
     "AgentDetails",
     "AgentInfo",
-    "ChangeKeyring",
+    "AgentStatus",
     "Datacenter",
-    "Datacenters",
-    "ForceLeave",
-    "ForceLeaveWan",
-    "GetAutopilotConfig",
-    "Health",
     "HealthReport",
-    "Info",
-    "InspectAgent",
-    "InspectCluster",
-    "JoinGossip",
-    "JoinWan",
     "KeyAction",
     "KeysReport",
-    "Leave",
-    "Members",
-    "Metrics",
+    "Membership",
+    "Operator",
     "Peer",
-    "Peers",
     "PeersReport",
-    "Ready",
-    "Reload",
-    "RemovePeer",
     "ServerHealth",
-    "SetAutopilotConfig",
-    "TransferLeadership",
+    "Settings",
+    "Wan",
     "WanServer",
 ]

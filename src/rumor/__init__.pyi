@@ -4,6 +4,7 @@ __all__: list[str]  # noqa: PYI035 - all names below
 
 from rumor import aio as aio
 from rumor import blocking as blocking
+from rumor import snapshot as snapshot
 from rumor.config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
 from rumor.config import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.config import Config as Config
@@ -21,6 +22,7 @@ from rumor.core.effects import Suspected as Suspected
 from rumor.core.effects import Unreachable as Unreachable
 from rumor.core.effects import Updated as Updated
 from rumor.core.messages import Address as Address
+from rumor.core.messages import Coordinate as Coordinate
 from rumor.core.messages import Health as Health
 from rumor.core.messages import Name as Name
 from rumor.core.messages import UserEvent as UserEvent
@@ -40,9 +42,13 @@ from rumor.errors import QueryInvalid as QueryInvalid
 from rumor.errors import RecordsTooLarge as RecordsTooLarge
 from rumor.errors import Replayed as Replayed
 from rumor.errors import RumorError as RumorError
+from rumor.keyring import KEYS_MAX as KEYS_MAX
 from rumor.keyring import Keyring as Keyring
 from rumor.seeds import Discovery as Discovery
+from rumor.seeds import ResolveError as ResolveError
 from rumor.seeds import Seed as Seed
+from rumor.seeds import resolve as resolve
+from rumor.seeds import seed_text as seed_text
 from rumor.trio.agent import Agent as Agent
 from rumor.trio.keys import ClusterKeys as ClusterKeys
 from rumor.trio.keys import Held as Held
@@ -58,3 +64,7 @@ from rumor.trio.subscription import Subscription as Subscription
 from rumor.trio.view import AgentEvent as AgentEvent
 from rumor.trio.view import Member as Member
 from rumor.trio.view import MembershipEvent as MembershipEvent
+from rumor.wire.codec import MAGIC as MAGIC
+from rumor.keyring import KEY_BYTES as KEY_BYTES
+from rumor.trio.ports import open_sockets as open_sockets
+from rumor.trio.memory import MemoryNetwork as MemoryNetwork

@@ -1,6 +1,5 @@
-"""Cluster formation and repair for any `quorum.Server`: members, bootstrap, autopilot, gossip keys.
+"""Forms and repairs the cluster of any replicated class: members, bootstrap, autopilot, keys.
 
-Start reading at `membership.py`. Only `settings.py` and `snapshot_downloads.py` know the store:
-they answer the operators' requests about it. `catalog.node.replicated` uses the rest without
-a store.
+Start reading at `membership.py`. Nothing here knows the registry, so `catalog.open_replica` uses
+the same code.
 """

@@ -5,7 +5,7 @@ rules of Consul's autopilot, from what gossip and Raft know about each server. I
 at a time, and each is safe by itself (joint consensus):
 
 * A server of the cluster that responds, and is not in the configuration, becomes a *learner*: it
-  receives the log and does not vote (thesis 4.2.1). One that lacks a feature of the cluster is
+  receives the log and does not vote (thesis 4.2.1). One that lacks a command of the cluster is
   neither added nor promoted.
 * A learner that has been *healthy* for some time becomes a voter. Each server says itself whether
   it is healthy, by the rules of `quorum.health`.
@@ -57,8 +57,8 @@ class ServerState:
     """Seconds since its last answer to the leader."""
     responds: bool = True
     """False if it has not answered the question for its health. Gossip notices a failure later."""
-    lacks: str = ""
-    """The features of the cluster that the server does not support, as a text; empty: none."""
+    lacks: bool = False
+    """True if its class lacks a command that all voters have."""
 
     @property
     def eligible(self) -> bool:

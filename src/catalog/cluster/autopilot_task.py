@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from logging import ERROR, INFO, WARNING
-from typing import TYPE_CHECKING
+from typing import TypeVar
 
 import trio
 from attrs import Factory, define, evolve
@@ -25,38 +25,27 @@ from catalog.cluster.autopilot import (
 )
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.metadata import KnownAgent, describe_unprotected, lacks
-from catalog.cluster.operator import (
-    AddServer,
-    Health,
-    HealthReport,
-    Peer,
-    Peers,
-    PeersReport,
-    RemovePeer,
-    ServerHealth,
-    TransferLeadership,
-)
-from catalog.members import MemberHealth, Ready
+from catalog.cluster.metadata import KnownAgent
+from catalog.cluster.reports import HealthReport, Peer, PeersReport, ServerHealth
+from catalog.cluster.status import AgentStatus
 from catalog.config import SERVERS_MAX
-from catalog.config.autopilot import AutopilotConfig
+from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.log import log_event
+from catalog.members import MemberHealth
 from catalog.port.connections import Connections
-from catalog.rpc.request import Consistency, answers
+from catalog.port.offers import Method
 from quorum.errors import describe_loss
 from quorumkit.addresses import format_address
 from quorumkit.errors import reason_of
 
-if TYPE_CHECKING:
-    from quorum.core import Announce
-
+T = TypeVar("T")
 
 CHANGE_SECONDS_MAX = 10.0
 """Limit for a change of the configuration; after it the outcome is reported as unknown."""
 TRANSFER_SECONDS_MAX = 5.0
 READY_SECONDS_MAX = 2.0
-"""Limit for a server's answer to `Ready`."""
+"""Limit for a server's answer to a question."""
 OBSTACLES_SECONDS = 5.0
 """Interval at which a server looks for a lasting reason why it has no leader."""
 NO_RESPONSE = "does not respond"
@@ -69,10 +58,9 @@ class Autopilot:
     _server: quorum.Server
     _agents: KnownAgents
     _connections: Connections
-    _config: Callable[[], AutopilotConfig]
-    """Returns the active thresholds."""
-    _required: Callable[[], Mapping[str, int]] = dict
-    """Returns the features that a server needs, with their active versions."""
+    _own: AgentStatus
+    active: Callable[[], ActiveAutopilotConfig]
+    """Returns the thresholds that are in use."""
     _tracker: HealthTracker = Factory(HealthTracker)
     _term: int = 0
     _begun: float = Factory(trio.current_time)
@@ -80,7 +68,7 @@ class Autopilot:
     _leader_lost: float | None = None
     """When this server last lost its leader; `None`: it has not had one."""
     _lacking: dict[str, str] = Factory(dict)
-    """The servers that were reported to lack features, and what they lack."""
+    """The servers that were reported to lack commands, with that report."""
 
     def __attrs_post_init__(self) -> None:
         self._server.amend_statistics = self._amend
@@ -95,7 +83,7 @@ class Autopilot:
             )
 
     async def _follow_leaders(self) -> None:
-        seen: Announce | None = None
+        seen = None
         with suppress(quorum.Stopped):
             while True:
                 had_leader = seen is not None and seen.leader is not None
@@ -104,58 +92,21 @@ class Autopilot:
                     self._leader_lost = trio.current_time()
 
     async def _report_obstacles(self) -> None:
-        """Log the reasons for a missing leader that only gossip shows.
-
-        These are a majority that has lost its data, and features that this server lacks.
-        """
+        """Log a reason for a missing leader that only gossip shows: a majority has no data."""
         reported = ""
         while True:
             with trio.move_on_after(OBSTACLES_SECONDS):
                 await self._agents.wait_change()
-            if (obstacle := self._describe_loss() or self._exclusion()) and obstacle != reported:
+            if (obstacle := self._describe_loss()) and obstacle != reported:
                 text = "%(server)s reports that %(reason)s"
                 log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=obstacle)
             reported = obstacle
 
-    def _exclusion(self) -> str:
-        """Describe the features that this server lacks, if they may be why it has no leader.
+    # For `catalog.cluster.operator`.
 
-        A server that was removed while it was down never receives the log entry that needs those
-        features. So it does not stop with an error, and only this message tells the operator.
-        """
-        name = self._server.id
-        others = [one for one in self._servers if one != name]
-        living = [one for one in others if self._status(one) is GossipStatus.ALIVE]
-        missing = lacks(self._agents.me.metadata.features, self._agents.common_features(living))
-        is_recent = trio.current_time() < (self._leader_lost or self._begun) + OBSTACLES_SECONDS
-        if not missing or is_recent or self._server.leader is not None:
-            return ""
-        return (
-            f"{name} knows no leader, and lacks {missing}, which all other running servers have. "
-            f"If the cluster uses it, {name} is not admitted: start it with their release and "
-            f"features"
-        )
-
-    # Requests.
-
-    @answers(AddServer)
-    async def admit(self, request: AddServer) -> None:
-        """Raise `ValueError` if a new server lacks a feature, or the leader's access control."""
-        check_leader(self._server)
-        await self._server.read_barrier()  # a new leader may not have applied the versions yet
-        if missing := lacks(request.features, self._required()):
-            raise ValueError(
-                f"{request.name} lacks {missing}, which this cluster uses: start it with the same "
-                f"features and release as the other servers, or as a client agent"
-            )
-        if self._agents.me.metadata.access_control and not request.access_control:
-            raise ValueError(describe_unprotected(request.name, self._server.id))
-
-    @answers(RemovePeer)
-    async def remove(self, request: RemovePeer) -> int:
+    async def remove(self, name: str) -> int:
         """Remove a server; return the index of the new configuration."""
         check_leader(self._server)
-        name = request.name
         async with self._changing:
             members = self._members
             if name not in members.everyone:
@@ -170,11 +121,10 @@ class Autopilot:
             log_event(WARNING, "peer_removed", text, server=self._server.id, peer=name)
             return await self._change(rest)
 
-    @answers(TransferLeadership)
-    async def transfer(self, request: TransferLeadership) -> str:
+    async def transfer(self, to: str | None = None) -> str:
         """Transfer leadership to another voter; return its name."""
         check_leader(self._server)
-        successor = self.successor() if request.to is None else request.to
+        successor = self.successor() if to is None else to
         if successor is None:
             raise Unavailable("no other voter is alive and has the right state; leadership stays")
         if successor not in self._members.voters:
@@ -194,8 +144,8 @@ class Autopilot:
         """Transfer leadership if this server leads and another voter can take over."""
         if self._server.is_leader and self.successor():
             try:
-                await self.transfer(TransferLeadership())
-            except (quorum.QuorumError, CatalogError) as error:
+                await self.transfer()
+            except CatalogError as error:
                 text = "%(server)s could not transfer leadership: %(error)s"
                 log_event(INFO, "transfer_failed", text, server=self._server.id, error=str(error))
 
@@ -210,11 +160,8 @@ class Autopilot:
         ]
         return max(candidates)[1] if candidates else None
 
-    @answers(Peers)
-    async def peers(self, request: Peers) -> PeersReport:
-        """Return the Raft configuration."""
-        if request.consistency is not Consistency.STALE:
-            await self._server.read_barrier()
+    def peers(self) -> PeersReport:
+        """Return the Raft configuration that this server has."""
         statistics = self._server.statistics()
         members = statistics.members
         peers = tuple(
@@ -223,11 +170,8 @@ class Autopilot:
         )
         return PeersReport(statistics.members_index, peers)
 
-    @answers(Health)
-    async def health(self, request: Health) -> HealthReport:
-        """Return the health of all servers, as the leader sees it; see `Health` for stale ones."""
-        if request.consistency is not Consistency.STALE:
-            check_leader(self._server)
+    async def health(self) -> HealthReport:
+        """Return the health of all servers, as this one sees it."""
         # A server that is promoted during the measurement has answered as a learner, so it is not
         # counted as a healthy voter yet.
         measured = {*self._members.voters}
@@ -241,7 +185,7 @@ class Autopilot:
         )
         healthy = {one.name for one in servers if one.healthy}
         voting = healthy & measured & {*members.voters}
-        wanted = min(max(self._config().voters_min, len(members.everyone)), SERVERS_MAX)
+        wanted = min(max(self.active().config.voters_min, len(members.everyone)), SERVERS_MAX)
         return HealthReport(
             healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
             failure_tolerance=len(voting) - len(members.voters) // 2 - 1,
@@ -271,12 +215,6 @@ class Autopilot:
             problem=problem,
         )
 
-    def why_not_ready(self) -> str:
-        """Return the answer of this server to `Ready`."""
-        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
-
-        return health.check(self._server.statistics()).why
-
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
         now = trio.current_time()
@@ -286,7 +224,7 @@ class Autopilot:
             since = f" since this one started {now - self._begun:.0f} s ago"
         else:
             since = f" for {now - self._leader_lost:.0f} s"
-        voters, loss = self._members.voters, self._describe_loss() or self._exclusion()
+        voters, loss = self._members.voters, self._describe_loss() or self._own.exclusion
         missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
         return (
             f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
@@ -336,9 +274,9 @@ class Autopilot:
         """Make changes until none is needed; return the seconds until the next check."""
         while self._server.is_leader:
             problems = await self._measure()
+            fit = await self._check_classes(problems)
             async with self._changing:
-                self._check_features()
-                decision = decide(self._members, self._states(problems), self._config())
+                decision = decide(self._members, self._states(problems, fit), self.active().config)
                 if decision is None:
                     break
                 members, why = decision
@@ -347,7 +285,7 @@ class Autopilot:
                 text = "autopilot: %(change)s"
                 log_event(WARNING if lost else INFO, "autopilot", text, change=why)
                 await self._change(members)
-        return self._config().interval
+        return self.active().config.interval
 
     async def _measure(self) -> dict[str, str]:
         """Ask all servers whether they are ready; return the problem of each, or "", by name."""
@@ -372,26 +310,43 @@ class Autopilot:
 
     async def _ask_ready(self, name: str) -> str:
         if name == self._server.id:
-            return self.why_not_ready()
-        address = self._servers[name].address
-        with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
-            return await self._connections.call(address, Ready(name), timeout=READY_SECONDS_MAX)
-        return NO_RESPONSE
+            return self._own.why_not_ready()
+        why = await self._ask(name, AgentStatus.ready, name)
+        return NO_RESPONSE if why is None else why
 
-    def _check_features(self) -> None:
-        """Note which servers lack a feature of the cluster, and report each of them once."""
-        required = self._required()
-        lacking = {
-            name: missing
-            for name, known in self._servers.items()
-            if known.alive and (missing := lacks(known.metadata.features, required))
-        }
-        for name, missing in sorted(lacking.items() - self._lacking.items()):
-            text = "autopilot: %(server)s lacks %(features)s, which this cluster uses"
-            log_event(ERROR, "features_missing", text, server=name, features=missing)
-        self._lacking = lacking
+    async def _ask(self, name: str, method: Method[..., T], *args: object) -> T | None:
+        """Return the answer of another server; `None`: it gives none."""
+        if (known := self._servers.get(name)) is not None:
+            with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
+                return await self._connections.call(known.address, method, *args)
+        return None
 
-    def _states(self, problems: Mapping[str, str]) -> dict[str, ServerState]:
+    async def _check_classes(self, problems: Mapping[str, str]) -> set[str]:
+        """Return the servers without a vote that have each command of the voters.
+
+        Any other would make the cluster refuse the commands that it lacks, even as a learner. It
+        never gets the log that would stop it, so it is told why.
+        """
+        statistics = self._server.statistics()
+        voters, required, fit = statistics.members.voters, set(self._own.command_names), set()
+        new = [name for name, why in problems.items() if name not in voters and why != NO_RESPONSE]
+        for name in statistics.other_releases if new else ():
+            if name in voters and (theirs := await self._ask(name, AgentStatus.commands)):
+                required.intersection_update(theirs)
+        reported, self._lacking = self._lacking, {}
+        for name in filter(self._is_alive, new):
+            if (theirs := await self._ask(name, AgentStatus.commands)) is None:
+                continue
+            if required.issubset(theirs):
+                fit.add(name)
+                continue
+            text = self._lacking[name] = _describe_lack(name, required.difference(theirs))
+            if text != reported.get(name):
+                log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=text)
+            await self._ask(name, AgentStatus.exclude, text)
+        return fit
+
+    def _states(self, problems: Mapping[str, str], fit: set[str]) -> dict[str, ServerState]:
         now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
         contacts = dict(statistics.contacts)
         return {
@@ -402,7 +357,7 @@ class Autopilot:
                 silent=name in statistics.silent,
                 contact=now - contacts.get(name, now),
                 responds=problems.get(name) != NO_RESPONSE,
-                lacks=self._lacking.get(name, ""),
+                lacks=name not in fit,
             )
             for name in sorted({*statistics.members.everyone, *self._servers})
         }
@@ -451,3 +406,12 @@ class Autopilot:
             raise quorum.Indeterminate(
                 f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s"
             ) from None
+
+
+def _describe_lack(name: str, commands: set[str]) -> str:
+    first, *others = sorted(commands)
+    more = f" and {len(others)} more" if others else ""
+    return (
+        f"{name} lacks the command {first!r}{more}, which all voters have, so it is not admitted: "
+        f"start it with their class and release, or as a client agent"
+    )

@@ -21,16 +21,15 @@ other servers. A lock is never given up, because a server that seems to have fai
 that lock, and started Raft.
 
 If two servers still lock different sets, each waits for the other. No cluster starts then, and the
-log says what to do. A server that lacks a feature of another one is not counted in step 1, because
-it could not apply the entries of that feature. Servers with and without access control do not
-start a cluster together.
+log says what to do. A registry and another replicated object do not start a cluster together, nor
+do servers with and without access control.
 
 Raft does the rest (`quorum.core.extensions.identity`). It gives the cluster its ID, and tells a
 server that has lost its disk from the one that had its name before.
 
 Every agent publishes that ID and remembers it, also a client agent and a server without data. A
-server that has heard of an ID never takes the steps above. It asks the leader whether it has all
-features, and then takes part in Raft with an empty log (`catalog.cluster.autopilot`).
+server that has heard of an ID never takes the steps above. It asks the leader to admit it,
+and then takes part in Raft with an empty log (`catalog.cluster.autopilot`).
 
 A sole founder (N is 1) needs no other server. If it has lost its disk, it could therefore found a
 second cluster while its first one lives on. To prevent that, the other servers keep calling it
@@ -47,7 +46,7 @@ from collections.abc import Iterable
 
 from attrs import evolve, field, frozen
 
-from catalog.cluster.metadata import KnownAgent, describe_unprotected, lacks
+from catalog.cluster.metadata import OBJECT, KnownAgent, describe_kinds, describe_unprotected
 
 
 @frozen
@@ -69,6 +68,8 @@ class BootstrapState:
     """The addresses of other servers that would bootstrap alone if they lost their disks."""
     proposal: tuple[str, ...] = ()
     """The set that it proposes, sorted; empty: none yet, or it has locked a set."""
+    kind: str = OBJECT
+    """What the server replicates. The files of release 0.5 do not say, also those of a registry."""
 
     @property
     def digest(self) -> str:
@@ -181,16 +182,12 @@ def _propose(
             problem=True,
         )
     servers = [one for one in living if one.metadata.expect]
-    needed = {name: 1 for one in servers for name in one.metadata.features}
-    lacking = {one.name: text for one in servers if (text := lacks(one.metadata.features, needed))}
-    servers = [one for one in servers if one.name not in lacking]
-    if me in lacking or (lacking and len(servers) < expect):
-        name = me if me in lacking else min(lacking)
-        return state, Pending(
-            f"{name} lacks {lacking[name]}, which other servers have, so it is not counted for the "
-            f"bootstrap: start all servers with the same features",
-            problem=True,
-        )
+    own = next((one.metadata.kind for one in servers if one.name == me), "")
+    strangers = [one for one in servers if own and one.metadata.kind != own]
+    servers = [one for one in servers if one not in strangers]
+    if strangers and len(servers) < expect:
+        text = describe_kinds(me, own, strangers[0].name, strangers[0].metadata.kind)
+        return state, Pending(text, problem=True)
     by_access = {one.metadata.access_control: one.name for one in servers}
     if len(by_access) > 1:
         return state, Pending(describe_unprotected(by_access[False], by_access[True]), problem=True)

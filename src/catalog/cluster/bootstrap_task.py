@@ -20,8 +20,8 @@ import rumor
 from catalog.cluster.bootstrap import BootstrapState, Pending, advance
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.operator import AddServer, Peers
-from catalog.members import Info
+from catalog.cluster.operator import Operator
+from catalog.cluster.status import AgentStatus
 from catalog.config import SERVERS_MAX
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
@@ -33,7 +33,7 @@ from quorumkit.cluster_ids import succeeds
 
 if TYPE_CHECKING:
     from quorum import Server
-    from quorum.net.link import Link
+    from quorum.net import Link
 
 
 JOIN_SECONDS: Final = 2.0
@@ -106,18 +106,19 @@ class BootstrapTask:
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
         """Ask these servers, one after the other, to be admitted; return whether one did."""
-        ours = self._agents.me.metadata
+        me, ours = self._agents.me, self._agents.me.metadata
         for name in servers:
             known = self._agents.known.get(name)
             if known is None:
                 continue
-            request = AddServer(self._config.name, ours.features, ours.access_control)
             try:
-                await self._network.connections.call(
-                    known.address, request, timeout=JOIN_SECONDS_MAX
-                )
-            except (CatalogError, ValueError) as error:
-                text = self._refusal = f"{name} does not admit {self._config.name} yet: {error}"
+                with trio.fail_after(JOIN_SECONDS_MAX):
+                    await self._network.connections.call(
+                        known.address, Operator.admit, me.name, ours.kind, ours.access_control
+                    )
+            except (CatalogError, ValueError, trio.TooSlowError) as error:
+                why = str(error) or "it does not answer"
+                text = self._refusal = f"{name} does not admit {me.name} yet: {why}"
                 self._log(text, ERROR if isinstance(error, ValueError) else INFO)
                 waiting(text)
             else:
@@ -220,7 +221,7 @@ async def announce_recovery(agents: KnownAgents, connections: Connections) -> No
 
     async def call(address: Address) -> None:
         with trio.move_on_after(ANNOUNCE_SECONDS), suppress(CatalogError):
-            await connections.call(address, Info(), timeout=ANNOUNCE_SECONDS)
+            await connections.call(address, AgentStatus.info)
 
     while True:
         behind = [
@@ -248,8 +249,8 @@ async def wait_removed(name: str, agents: KnownAgents, connections: Connections)
     others = [address for other, address in agents.servers.items() if other != name]
     # Ask the others, because the removed server may never learn of it.
     for address in cycle(others):
-        with suppress(CatalogError):
-            report = await connections.call(address, Peers(), timeout=LOOK_SECONDS_MAX)
+        with trio.move_on_after(LOOK_SECONDS_MAX), suppress(CatalogError):
+            report = await connections.call(address, Operator.peers)
             if name not in [peer.name for peer in report.peers]:
                 return
         await trio.sleep(LOOK_SECONDS)

@@ -26,6 +26,7 @@ from attrs import define, evolve, field
 
 import quorum
 from catalog.cluster.bootstrap import BootstrapState
+from catalog.cluster.metadata import OBJECT, REGISTRY
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import AgentFailed, StartError
@@ -38,6 +39,11 @@ RECORD = "bootstrap.json"
 JOURNAL_FILES = "journal-*[0-9]"
 """Matches the files of Raft's journal, except a temporary one that a crash has left."""
 REMEDY = "restore it, or start with an empty directory under a new name"
+OLD_REGISTRY = (
+    "a registry of release 0.5 (or of `open_replica`), which this registry cannot read. Run 0.5 on "
+    "it, start this release beside it with an empty directory, and move the data with `catalog "
+    "import`; see the changelog"
+)
 
 
 @define
@@ -82,14 +88,16 @@ class DataDirectory:
 
 
 @asynccontextmanager
-async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirectory]:
+async def open_data_directory(
+    config: AgentConfig, kind: str = REGISTRY
+) -> AsyncIterator[DataDirectory]:
     """Lock and read a server's directory; unlock it when the block ends.
 
     Raises:
-        StartError: the directory cannot be used, or belongs to another server.
+        StartError: the directory cannot be used, or belongs to another server or kind of server.
 
     """
-    blank = BootstrapState(config.name, config.cluster)
+    blank = BootstrapState(config.name, config.cluster, kind=kind)
     directory = config.data_dir
     if directory is None or not config.server:
         yield DataDirectory(None, blank)
@@ -105,16 +113,16 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         raise StartError(f"data_dir {directory} cannot be used: {error.strerror}") from error
     with lock:
         _take_restored_journal(directory)
-        state = _read(directory, config)
+        state = _read(directory, blank)
         fresh = state is None or not (state.voters or state.agreed)
         if fresh and not config.bootstrap_expect and not config.join:
             raise StartError(
                 f"data_dir {directory} has no data: say in bootstrap_expect how many servers start "
                 f"the cluster, 1, 3 or 5, or in join where the one is that this server is to join"
             )
-        home = DataDirectory(directory, blank if state is None else state)
-        if state is None:
-            await home.remember()
+        home = DataDirectory(directory, state or blank)
+        if state is None or state.kind != kind:
+            await home.remember(kind=kind)
         yield home
 
 
@@ -149,19 +157,22 @@ def _take_restored_journal(directory: Path) -> None:
         raise StartError(f"the restored data in {directory} cannot be used: {error}") from error
 
 
-def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
+def _read(directory: Path, blank: BootstrapState) -> BootstrapState | None:
     state = _file(directory).load()
     # The journal counts for more than the saved state: `quorum backup restore` writes only a
     # journal, and an operator may delete only the journal.
     has_journal = _has_journal(directory)
     if state is None:
-        return BootstrapState(config.name, config.cluster, agreed=True) if has_journal else None
-    if (state.name, state.cluster) != (config.name, config.cluster):
+        return evolve(blank, agreed=True) if has_journal else None
+    if (state.name, state.cluster) != (blank.name, blank.cluster):
         raise StartError(
             f"data_dir {directory} belongs to server {state.name!r} of cluster {state.cluster!r}, "
-            f"not to {config.name!r} of {config.cluster!r}: correct the name, or use another "
+            f"not to {blank.name!r} of {blank.cluster!r}: correct the name, or use another "
             f"directory"
         )
+    if has_journal and state.kind != blank.kind:
+        reason = OLD_REGISTRY if state.kind == OBJECT else "a registry: use another directory"
+        raise StartError(f"data_dir {directory} is unchanged, because it has the data of {reason}")
     # The journal was lost. Forget the initial voters, so that they do not found the cluster again.
     if state.cluster_id and not has_journal:
         return evolve(state, voters=(), agreed=False)

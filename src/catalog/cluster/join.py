@@ -11,14 +11,14 @@ import trio
 
 import rumor
 from catalog.cluster.members import KnownAgents
-from catalog.members import Info
+from catalog.cluster.status import AgentStatus
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
 from catalog.log import log_event
 from catalog.port.connections import Connections
 from catalog.port.identity import OtherCluster
 from quorumkit.outage import Outage
-from rumor.seeds import ResolveError, resolve, seed_text
+from rumor import ResolveError, resolve, seed_text
 
 RETRY_SECONDS: Final = 0.25
 """Pause between two attempts."""
@@ -137,8 +137,9 @@ async def other_cluster(
             continue
         for address in addresses[:ASKED_MAX]:
             try:
-                info = await connections.call(address, Info(), timeout=ANSWER_SECONDS)
-            except CatalogError as error:
+                with trio.fail_after(ANSWER_SECONDS):
+                    info = await connections.call(address, AgentStatus.info)
+            except (CatalogError, trio.TooSlowError) as error:
                 if isinstance(error.__cause__, OtherCluster):
                     return (
                         f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. To "

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import base64
 import os
+from collections.abc import Awaitable, Callable, Iterable
 from logging import WARNING
 from typing import Final
 
@@ -21,12 +22,12 @@ from attrs import field, frozen
 from attrs.validators import min_len
 
 import rumor
-from catalog.members import ChangeKeyring, KeyAction, KeysReport, refuse_lockout
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import Indeterminate, StartError, Unavailable
 from catalog.log import log_event
-from rumor.keyring import KEYS_MAX
+from catalog.members import KeyAction, KeysReport
+from catalog.needs import READ, WRITE, Need
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
@@ -122,7 +123,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             if keys and encrypt != keys[0]:
                 text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
                 log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
-            keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
+            keys = (encrypt, *(key for key in keys if key != encrypt))[: rumor.KEYS_MAX]
         elif encrypt is not None and encrypt not in keys:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
@@ -134,28 +135,48 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
         raise StartError(f"gossip has no keys: {error}") from error
 
 
+def need_for_keys(_self: object, action: KeyAction) -> Need:
+    """Return the permission for `change_keys`."""
+    return Need("keyring", READ if action is KeyAction.LIST else WRITE)
+
+
 async def change_keys(
-    gossip: rumor.Agent, request: ChangeKeyring, config: AgentConfig
+    gossip: rumor.Agent,
+    config: AgentConfig,
+    action: KeyAction,
+    key: bytes,
+    *,
+    force: bool,
+    expected: Callable[[], Awaitable[Iterable[str]]] | None = None,
 ) -> KeysReport:
     """List or change the keys of a gossip pool.
+
+    Without `force`, a change that would lock out a failed member is refused. After a restart of all
+    servers gossip has forgotten those, so `expected` may name the agents that belong to the pool.
 
     Raises:
         ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
         Unavailable: some agents are out of reach; the request can be repeated.
 
     """
-    if request.action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
+    if action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
         raise ValueError("the gossip keys come from the secret: replace that instead")
-    failed = (name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD)
-    if request.may_lock_out:
-        refuse_lockout(failed)
+    if not force and action not in (KeyAction.LIST, KeyAction.INSTALL):
+        missing = {*await expected()} - gossip.members.keys() if expected else set()
+        missing |= {name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD}
+        if missing:
+            raise Unavailable(
+                f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so "
+                f"no key was changed. Wait until `catalog members` shows them alive, or use "
+                f"--force (HTTP: ?force) and set `encrypt` to the new key on those nodes"
+            )
     try:
-        if request.action is KeyAction.LIST:
+        if action is KeyAction.LIST:
             report = await gossip.keys.list()
-        elif request.action is KeyAction.INSTALL:
-            report = await gossip.keys.install(request.key)
+        elif action is KeyAction.INSTALL:
+            report = await gossip.keys.install(key)
         else:
-            report = await CHANGES[request.action](gossip.keys, request.key, force=request.force)
+            report = await CHANGES[action](gossip.keys, key, force=force)
     except rumor.KeysIncomplete as error:
         kind = Indeterminate if error.has_begun else Unavailable
         raise kind(error.reason) from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from logging import INFO, WARNING
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 import trio
 
@@ -13,11 +13,6 @@ import quorum
 from catalog.log import log_event
 from quorum import NotLeader, ProposalError, QuorumError, Stopped
 from quorumkit.nursery import background_tasks
-
-if TYPE_CHECKING:
-    from quorum import Server
-    from quorum.core import Announce
-
 
 PAUSE_SECONDS_MIN: Final = 0.001
 """The shortest pause. A pause of only a rounding error would not advance a virtual clock."""
@@ -28,14 +23,14 @@ GRACE_SECONDS: Final = 60.0
 """For this time after its start an agent does not conclude from gossip that a node is gone."""
 
 
-def check_leader(server: Server) -> None:
-    """Raise `NotLeader` unless this server leads; the request is then forwarded."""
+def check_leader(server: quorum.Server) -> None:
+    """Raise `NotLeader` unless this server leads."""
     if not server.is_leader:
         raise NotLeader(server.leader)
 
 
 async def repeat_while_leading(
-    server: Server,
+    server: quorum.Server,
     work: Callable[[], Awaitable[float]],
     *,
     wait_change: Callable[[], Awaitable[None]],
@@ -64,12 +59,12 @@ async def repeat_while_leading(
                     seen = await server.wait_role_change(seen)
 
 
-def _term_as_leader(announced: Announce) -> int | None:
+def _term_as_leader(announced: Any) -> int | None:
     return announced.term if announced.role is quorum.Role.LEADER else None
 
 
 async def _repeat(
-    server: Server,
+    server: quorum.Server,
     work: Callable[[], Awaitable[float]],
     wait_change: Callable[[], Awaitable[None]],
     collect: float,

@@ -6,7 +6,7 @@ metadata are ignored and logged.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from logging import WARNING
 from types import MappingProxyType
 
@@ -14,9 +14,9 @@ import trio
 
 import rumor
 from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
-from catalog.members import MemberHealth
 from catalog.errors import ProtocolError
 from catalog.log import log_event
+from catalog.members import MemberHealth
 from catalog.port.identity import ClusterIdentity
 from quorumkit.addresses import Address
 from quorumkit.cluster_ids import split_id
@@ -75,18 +75,6 @@ class KnownAgents:
     def is_foreign(self, agent: KnownAgent) -> bool:
         """Return true for a server with the data of another cluster."""
         return agent.metadata.agreed and agent.metadata.cluster_id not in ("", self.identity.id)
-
-    def common_features(self, names: Iterable[str]) -> dict[str, int]:
-        """Return the features that all these servers have, with the highest common version.
-
-        A server that gossip does not know has none.
-        """
-        each = [self._known[one].metadata.features if one in self._known else {} for one in names]
-        return {
-            feature: min(one[feature] for one in each)
-            for feature in (each[0] if each else ())
-            if all(feature in one for one in each)
-        }
 
     async def wait_change(self) -> None:
         """Wait until something changes from now on."""

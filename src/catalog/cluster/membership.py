@@ -1,31 +1,28 @@
 """An agent's membership in its cluster: gossip, joining, the bootstrap of Raft, and leaving.
 
-It does not know what the servers replicate. Any `quorum.Server` can use it:
+It does not know what the servers replicate. Any class of `quorum` can use it:
 
-    async with open_membership(config, network, home, features={}, random=random) as membership:
+    async with open_membership(config, network, home, random=random, kind=OBJECT) as membership:
         await membership.join()
-        raft = await membership.bootstrap(print)
-        async with open_server(name, machine, storage=raft.storage, links=raft.links) as server:
-            nursery.start_soon(membership.follow, server, raft.links)
-            await Autopilot(server, membership.agents, network.connections, AutopilotConfig).run()
+        async with membership.open_server(Counter()) as server:
+            await membership.follow(server)
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
-from functools import cache
-from importlib.metadata import PackageNotFoundError, version
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from logging import ERROR
 from random import Random
-from typing import TYPE_CHECKING, Final
-from uuid import uuid4
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import trio
-from attrs import Factory, evolve, frozen
+from attrs import define, evolve, frozen
 
 import quorum
 import rumor
+from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.bootstrap_task import (
     BootstrapTask,
@@ -37,41 +34,43 @@ from catalog.cluster.bootstrap_task import (
 )
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.join import CallScreen, join_cluster, other_cluster
-from catalog.cluster.keyring import load_keyring
+from catalog.cluster.keyring import change_keys, load_keyring, need_for_keys
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.metadata import AgentMetadata
+from catalog.cluster.metadata import REGISTRY, AgentMetadata
+from catalog.cluster.operator import Operator
 from catalog.cluster.remembered import RememberedMembers
-from catalog.members import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
+from catalog.cluster.status import AgentStatus
 from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
-from catalog.errors import Unavailable
+from catalog.config.autopilot import ActiveAutopilotConfig
+from catalog.errors import CatalogError, Unavailable
 from catalog.log import log_event
-from catalog.port.connections import Connections
-from catalog.rpc.forward import LocalServer, ServerRoute
+from catalog.members import KeyAction, KeysReport, Member, Role
+from catalog.needs import WRITE, Caller, Need, needs
+from catalog.port import offers
 from catalog.port.network import Network
-from catalog.rpc.request import answers
-from quorumkit.addresses import format_address
 from quorumkit.cluster_ids import split_id, succeeds
 from quorumkit.nursery import background_tasks
 
 if TYPE_CHECKING:
     from quorum.net import Link
-    from quorum.storage import Storage
 
+S = TypeVar("S")
 
 REMOVAL_SECONDS_MAX: Final = 5.0
 """How long a server that leaves waits for the others to remove it from Raft."""
 
 
 @frozen
-class RaftSetup:
-    """The storage and the links with which a Raft server is opened."""
+class FormedServer(Generic[S]):
+    """A server that takes part in Raft; opened by `Membership.open_server`."""
 
-    storage: Storage
+    replica: quorum.Replica[S]
     links: Link
+    autopilot: Autopilot
 
 
-@frozen(eq=False)
+@define(eq=False)
 class Membership:
     """A member of the gossip pool of a data centre; opened by `open_membership`."""
 
@@ -79,14 +78,20 @@ class Membership:
     gossip: rumor.Agent
     agents: KnownAgents
     network: Network
+    status: AgentStatus
+    operator: Operator
     _home: DataDirectory
     _remembered: RememberedMembers
     _calls: CallScreen
     _nursery: trio.Nursery
-    unique_name: UniqueName = Factory(
-        lambda self: UniqueName(self.gossip, self.network.connections, uuid4().hex),
-        takes_self=True,
-    )
+    _random: Random
+    cataloged_agents: Callable[[str], Awaitable[Iterable[str]]] | None = None
+    """Takes a token, and returns the agents that the servers remember; see `change_keys`."""
+
+    @property
+    def offered(self) -> tuple[object, ...]:
+        """The objects whose methods each agent must offer."""
+        return self, self.status, self.operator
 
     async def join(self, discover: rumor.Discovery | None = None) -> None:
         """Join the other agents, and keep `agents` up to date from now on.
@@ -108,12 +113,13 @@ class Membership:
         if config.bootstrap_expect == 1:
             self._calls.expects_call = lambda: self.network.expects_call
         await self._nursery.start(self._remembered.run, gossip, self.agents)
-        await self.unique_name.check()
+        unique_name = UniqueName(gossip, connections, self.status)
+        await unique_name.check()
         self.agents.read()
         self.agents.missed_others = (knew_others or not joined) and len(gossip.members) == 1
         await publish(gossip, self.agents, self._home.state)
         self._nursery.start_soon(self._keep_publishing)
-        self._nursery.start_soon(self.unique_name.run)
+        self._nursery.start_soon(unique_name.run)
 
     async def _keep_publishing(self) -> None:
         while True:
@@ -122,25 +128,65 @@ class Membership:
             while self.agents.identity.id == published:
                 await self.agents.wait_change()
 
-    async def bootstrap(self, waiting: Callable[[str], None]) -> RaftSetup:
-        """Bootstrap a cluster with other servers, or be admitted to one, however long that takes.
+    @asynccontextmanager
+    async def open_server(
+        self,
+        state: S,
+        *,
+        waiting: Callable[[str], None] = lambda _reason: None,
+        settings: Callable[[quorum.Replica[S]], ActiveAutopilotConfig | None] = lambda _: None,
+        **options: Any,
+    ) -> AsyncIterator[FormedServer[S]]:
+        """Bootstrap a cluster or be admitted to one, however long that takes; then run a replica.
 
-        `waiting` is called with a description of what the server waits for.
+        Args:
+            state: a new replicated object.
+            waiting: is called with a description of what the server waits for.
+            settings: returns the autopilot's configuration, if the object has one.
+            options: further arguments of `quorum.open_replica`.
+
         """
-        config, home, network = self.config, self._home, self.network
-        task = BootstrapTask(config, home, self.gossip, self.agents, network)
-        await task.run(waiting)
-        return RaftSetup(home.open_storage(), network.open_links())
+        config, home, network, status = self.config, self._home, self.network, self.status
+        status.command_names = tuple(sorted(quorum.Replicated(state).command_names))
 
-    async def follow(self, server: quorum.Server, links: Link) -> str:
+        def wait(reason: str) -> None:
+            status.state = reason
+            waiting(reason)
+
+        def active() -> ActiveAutopilotConfig:
+            found = None
+            with suppress(CatalogError):  # this server has no state that it may use
+                found = settings(replica)
+            return found or ActiveAutopilotConfig(config.autopilot)
+
+        await BootstrapTask(config, home, self.gossip, self.agents, network).run(wait)
+        links, random = network.open_links(), Random(self._random.getrandbits(64))
+        options = {"config": config.raft, "random": random, **options}
+        async with (
+            quorum.open_replica(
+                config.name, state, storage=home.open_storage(), links=links, **options
+            ) as replica,
+            background_tasks() as nursery,
+        ):
+            autopilot = Autopilot(replica.server, self.agents, network.connections, status, active)
+            nursery.start_soon(autopilot.run)
+            status.state, self.operator.autopilot = replica.server, autopilot
+            try:
+                yield FormedServer(replica, links, autopilot)
+            finally:
+                self.operator.autopilot = None
+                if status.server is not None:
+                    status.state = "this server has stopped"
+
+    async def follow(self, formed: FormedServer[Any]) -> str:
         """Publish a server's cluster ID, and pass the addresses from gossip to its Raft links.
 
         Return only if a recovery has replaced the server's cluster, with a text that says so. The
         server's data must not be used from then on.
         """
-        identity, home = self.agents.identity, self._home
+        identity, home, server = self.agents.identity, self._home, formed.replica.server
         async with background_tasks() as nursery:
-            nursery.start_soon(follow_servers, self.agents, links)
+            nursery.start_soon(follow_servers, self.agents, formed.links)
             nursery.start_soon(call_founders, self.gossip, self.agents, home, server)
             if not (home.state.cluster_id and server.statistics().cluster_id):
                 # The cluster ID is final only once the first entry is committed.
@@ -161,7 +207,13 @@ class Membership:
             f"{identity.id}: stop it, and start it with an empty data_dir"
         )
         log_event(ERROR, "cluster_recovered", "%(reason)s", reason=text)
+        self.status.state, self.operator.autopilot = text, None
         return text
+
+    async def hand_over(self) -> None:
+        """Transfer the leadership, if this server leads and another voter can take over."""
+        if self.operator.autopilot is not None:
+            await self.operator.autopilot.hand_over()
 
     async def leave(self, *, voter: bool) -> None:
         """Tell the others that this agent is gone; a `voter` stays until they have removed it."""
@@ -170,84 +222,60 @@ class Membership:
             with trio.move_on_after(REMOVAL_SECONDS_MAX):
                 await wait_removed(self.config.name, self.agents, self.network.connections)
 
-    def route(
-        self, local: Callable[[], LocalServer | str], connections: Connections, random: Random
-    ) -> ServerRoute:
-        """Return the route for this server's requests.
-
-        `local` returns the running server, or a text that says why it is not running yet.
-        """
-        return ServerRoute(
-            connections,
-            lambda: self.agents.servers,
-            local=local,
-            bootstrapped=lambda: self.agents.bootstrapped,
-            hold=self.config.hold,
-            random=random,
-        )
-
-    def describe(self, server: quorum.Server | None) -> AgentInfo:
-        """Return a summary of this agent, and of its Raft server if one runs."""
-        config, known = self.config, self.agents.known
-        info = AgentInfo(
-            name=config.name,
-            agent=Role.SERVER if config.server else Role.CLIENT,
-            address=format_address(self.gossip.address),
-            datacenter=config.datacenter,
-            cluster=config.cluster,
-            version=_version(),
-            members=sum(one.alive for one in known.values()),
-            instance=self.unique_name.instance,
-            uptime=self.unique_name.uptime,
-        )
-        if server is None:
-            return evolve(
-                info, epoch=self._home.state.cluster_id or self.agents.identity.id or None
-            )
-        statistics = server.statistics()
-        return evolve(
-            info,
-            epoch=statistics.cluster_id,
-            role=statistics.role.value,
-            term=statistics.term,
-            leader=statistics.leader,
-            commit_index=statistics.commit,
-            applied_index=server.applied_index,
-            last_index=statistics.last_index,
-            snapshot_index=statistics.snapshot_index,
-            peers={
-                name: format_address(known[name].address) if name in known else ""
-                for name in statistics.members.everyone
-            },
-        )
-
-    # Requests.
-
-    @answers(Members)
-    async def _members(self, _request: Members) -> tuple[Member, ...]:
+    @offers.offered(any_datacenter=True)
+    @needs()
+    async def members(self, _caller: Caller) -> tuple[Member, ...]:
+        """List the members of the gossip pool, sorted by name."""
         return tuple(known.to_member() for known in self.agents.known.values())
 
-    @answers(JoinGossip)
-    async def _join_gossip(self, request: JoinGossip) -> int:
+    @offers.offered()
+    @needs(Need("agent", WRITE))
+    async def join_gossip(self, _caller: Caller, addresses: tuple[str, ...]) -> int:
+        """Join the agents at these addresses; return the number of those that answered."""
         try:
-            return await self.gossip.join(request.addresses)
+            return await self.gossip.join(addresses)
         except rumor.JoinFailed as error:
-            text = await other_cluster(self.config, self.network.connections, request.addresses)
+            text = await other_cluster(self.config, self.network.connections, addresses)
             raise Unavailable(text or str(error)) from error
 
-    @answers(ForceLeave)
-    async def _force_leave(self, request: ForceLeave) -> None:
+    @offers.offered()
+    @needs(Need("operator", WRITE))
+    async def force_leave(self, _caller: Caller, name: str) -> None:
+        """Declare that a failed member has left; raise `ValueError` if it is alive or unknown.
+
+        The leader then deregisters its node, and removes it from the voters if it was a server.
+        """
         try:
-            await self.gossip.dismiss(request.name)
+            await self.gossip.dismiss(name)
         except rumor.NotFailed as error:
-            if request.name in self.gossip.members:
+            if name in self.gossip.members:
                 raise
             raise rumor.NotFailed(
                 f"{error}. Gossip forgets failed members, also in a restart: if this one is still "
-                f"a voter, use `catalog operator remove {request.name}`"
+                f"a voter, use `catalog operator remove {name}`"
             ) from None
         except rumor.AgentClosed as error:
             raise Unavailable(str(error)) from error
+
+    @offers.offered(any_datacenter=True)
+    @needs(need_for_keys)
+    async def change_keys(
+        self,
+        caller: Caller,
+        action: KeyAction = KeyAction.LIST,
+        key: bytes = b"",
+        *,
+        force: bool = False,
+    ) -> KeysReport:
+        """Change the gossip keys of all agents of the data centre, and report who has which.
+
+        `key` has 32, 24 or 16 random bytes. With `force`, the keys change although that locks out
+        nodes that gossip does not reach now. `Unavailable` names agents that missed the change.
+        """
+        expected = self.cataloged_agents and partial(self.cataloged_agents, caller.token)
+        return await change_keys(
+            self.gossip, self.config, action, key, force=force, expected=expected
+        )
 
 
 @asynccontextmanager
@@ -256,8 +284,8 @@ async def open_membership(
     network: Network,
     home: DataDirectory,
     *,
-    features: Mapping[str, int],
     random: Random,
+    kind: str = REGISTRY,
 ) -> AsyncIterator[Membership]:
     """Run an agent's gossip until the block ends; it knows no others before `Membership.join`.
 
@@ -265,8 +293,8 @@ async def open_membership(
         config: its settings.
         network: its transports.
         home: its disk.
-        features: what a server can replicate, each with the highest version that it supports.
         random: the source of all random decisions.
+        kind: what its servers replicate.
 
     Raises:
         StartError: gossip cannot run with these settings.
@@ -277,7 +305,7 @@ async def open_membership(
     identity.learn(home.state.cluster_id)
     identity.learn(remembered.cluster_id)
     cluster_id = home.state.cluster_id or identity.id
-    metadata = evolve(_metadata(config, home.state, features), cluster_id=cluster_id)
+    metadata = evolve(_metadata(config, home.state, kind), cluster_id=cluster_id)
     async with (
         network.open_gossip(
             config.name,
@@ -292,12 +320,24 @@ async def open_membership(
     ):
         agents = KnownAgents(gossip, identity)
         calls = CallScreen(gossip, agents)
-        yield Membership(config, gossip, agents, network, home, remembered, calls, nursery)
+        status = AgentStatus(config, agents, home)
+        operator = Operator(config, agents, network.connections, status, random)
+        yield Membership(
+            config,
+            gossip,
+            agents,
+            network,
+            status,
+            operator,
+            home,
+            remembered,
+            calls,
+            nursery,
+            random,
+        )
 
 
-def _metadata(
-    config: AgentConfig, state: BootstrapState, features: Mapping[str, int]
-) -> AgentMetadata:
+def _metadata(config: AgentConfig, state: BootstrapState, kind: str) -> AgentMetadata:
     """Return the metadata that an agent publishes by gossip."""
     if not config.server:
         return AgentMetadata(Role.CLIENT, config.datacenter, config.meta, node_id=config.node_id)
@@ -310,14 +350,6 @@ def _metadata(
         agreed=state.agreed,
         wan=config.advertise_wan or "",
         node_id=config.node_id,
-        features=features,
+        kind=kind,
         access_control=config.acl.enabled,
     )
-
-
-@cache  # it reads files, and clients ask regularly
-def _version() -> str:
-    try:
-        return version("quorumkit")
-    except PackageNotFoundError:
-        return "unknown"

@@ -9,23 +9,27 @@ node and of its Raft server.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Self
+from typing import Final, Self
 
 from attrs import field, frozen
 
-import rumor.core.messages
-from catalog.members import Member, MemberHealth, Role
+import rumor
 from catalog.errors import ProtocolError
+from catalog.members import Member, MemberHealth, Role
 from quorumkit.addresses import Address, format_address
+
+REGISTRY: Final = "registry"
+OBJECT: Final = "object"
+"""The kinds of servers: those of `open_catalog`, and those of `open_replica`. They never mix."""
 
 USER_PREFIX = "+"
 """The prefix of the keys of the user's metadata, which distinguishes them from the others."""
 
 MEMBER_HEALTH = {
-    rumor.core.messages.Health.ALIVE: MemberHealth.ALIVE,
-    rumor.core.messages.Health.SUSPECT: MemberHealth.SUSPECT,
-    rumor.core.messages.Health.DEAD: MemberHealth.FAILED,
-    rumor.core.messages.Health.LEFT: MemberHealth.LEFT,
+    rumor.Health.ALIVE: MemberHealth.ALIVE,
+    rumor.Health.SUSPECT: MemberHealth.SUSPECT,
+    rumor.Health.DEAD: MemberHealth.FAILED,
+    rumor.Health.LEFT: MemberHealth.LEFT,
 }
 
 
@@ -51,8 +55,8 @@ class AgentMetadata:
     """`host:port` at which servers of other data centres reach this one; empty if they cannot."""
     node_id: str = ""
     """The UUID of its node."""
-    features: Mapping[str, int] = field(factory=dict, hash=False)
-    """The server's features, each with the highest version that it supports."""
+    kind: str = REGISTRY
+    """What the server replicates."""
     access_control: bool = False
     """True if the server checks tokens."""
 
@@ -65,7 +69,7 @@ class AgentMetadata:
             ours |= {"expect": str(self.expect), "vote": self.digest}
             ours |= {"agreed": "1"} if self.agreed else {}
             ours |= {"wan": self.wan} if self.wan else {}
-            ours |= {"has": _join_features(self.features)} if self.features else {}
+            ours |= {"kind": self.kind}
             ours |= {"acl": "1"} if self.access_control else {}
         return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
 
@@ -92,7 +96,7 @@ class AgentMetadata:
                 agreed=meta.get("agreed") == "1",
                 wan=meta.get("wan", ""),
                 node_id=meta.get("id", ""),
-                features=_split_features(meta.get("has", "")),
+                kind=meta.get("kind", REGISTRY),
                 access_control=meta.get("acl") == "1",
             )
         except (KeyError, ValueError) as error:
@@ -101,24 +105,11 @@ class AgentMetadata:
             ) from error
 
 
-def _join_features(features: Mapping[str, int]) -> str:
-    """Return `kv,services:2`. Version 1 is left out, because the metadata has only 512 bytes."""
-    return ",".join(name if one == 1 else f"{name}:{one}" for name, one in features.items())
-
-
-def _split_features(text: str) -> dict[str, int]:
-    parts = (one.partition(":") for one in text.split(",") if one)
-    return {name: int(version or 1) for name, _, version in parts}
-
-
-def lacks(features: Mapping[str, int], required: Mapping[str, int]) -> str:
-    """Name the required features and versions that a server does not support; empty: none."""
-    return ", ".join(
-        f"version {version} of the feature {name!r}"
-        if name in features
-        else f"the feature {name!r}"
-        for name, version in sorted(required.items())
-        if features.get(name, 0) < version
+def describe_kinds(name: str, kind: str, other: str, other_kind: str) -> str:
+    """Say why two servers of different kinds cannot be in one cluster."""
+    return (
+        f"{name} replicates the kind {kind!r}, and {other} the kind {other_kind!r}: start all "
+        f"servers with the same class, or give their clusters different names"
     )
 
 
@@ -150,7 +141,7 @@ class KnownAgent:
         return self.metadata.role is Role.SERVER
 
     def to_member(self) -> Member:
-        """Return the result for `Members`."""
+        """Return it as a result for users."""
         data = self.metadata
         where = format_address(self.address)
         return Member(

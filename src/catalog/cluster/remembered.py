@@ -16,12 +16,12 @@ from attrs import frozen
 
 import rumor
 from catalog.cluster.members import KnownAgents
-from catalog.members import MemberHealth
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
 from catalog.log import log_event
+from catalog.members import MemberHealth
 from quorumkit.addresses import format_address
 
 FILE: Final = "members.json"

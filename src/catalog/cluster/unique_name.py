@@ -11,10 +11,10 @@ from __future__ import annotations
 from typing import Final
 
 import trio
-from attrs import field, frozen
+from attrs import frozen
 
 import rumor
-from catalog.members import Info
+from catalog.cluster.status import AgentStatus
 from catalog.errors import AgentFailed, CatalogError, StartError
 from catalog.port.connections import Connections
 from quorumkit.addresses import Address, format_address
@@ -30,14 +30,7 @@ class UniqueName:
 
     gossip: rumor.Agent
     connections: Connections
-    instance: str
-    """See `AgentInfo.instance`."""
-    _started: float = field(factory=trio.current_time)
-
-    @property
-    def uptime(self) -> float:
-        """Seconds since this agent started."""
-        return trio.current_time() - self._started
+    status: AgentStatus
 
     async def check(self) -> None:
         """Raise `StartError` if an agent that started earlier has the same name."""
@@ -62,11 +55,12 @@ class UniqueName:
     async def _is_older(self, address: Address) -> bool:
         """Return true if an agent with our name runs at this address, and started before us."""
         try:
-            info = await self.connections.call(address, Info(), timeout=ANSWER_SECONDS)
-        except CatalogError:
+            with trio.fail_after(ANSWER_SECONDS):
+                info = await self.connections.call(address, AgentStatus.info)
+        except (CatalogError, trio.TooSlowError):
             return False  # it is gone, or the address belongs to another cluster now
-        if info.name != self.gossip.name or info.instance == self.instance:
+        if info.name != self.gossip.name or info.instance == self.status.instance:
             return False
         if info.epoch and succeeds(self.connections.identity.id, info.epoch):
             return False  # it is a server from before a recovery
-        return (info.uptime, info.instance) > (self.uptime, self.instance)
+        return (info.uptime, info.instance) > (self.status.uptime, self.status.instance)

@@ -7,37 +7,29 @@ gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from logging import WARNING
 from random import Random
-from typing import Any, Final, TypeVar
-
-from attrs import define, evolve, frozen
+from typing import Any, TypeVar
 
 import quorum
 import rumor
-from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.data_directory import open_data_directory
-from catalog.cluster.keyring import change_keys
-from catalog.cluster.membership import Membership, open_membership
-from catalog.members import AgentInfo, ChangeKeyring, Info, KeysReport, Ready
-from catalog.port.sockets import open_network
+from catalog.cluster.membership import open_membership
+from catalog.cluster.metadata import OBJECT
+from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
 from catalog.errors import AgentFailed, ConfigError
 from catalog.log import log_event
-from catalog.rpc.dispatch import Dispatcher
-from catalog.port.network import Network
-from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
+from catalog.needs import UNRESTRICTED, Caller
+from catalog.port.offers import AgentCall, Offers
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
 S = TypeVar("S")
-
-FEATURES: Final = {"replicated-object": 1}
-"""What these servers publish, so that they admit no server of a registry."""
 
 
 @asynccontextmanager
@@ -69,45 +61,26 @@ async def open_replica(
     _check(config)
     for warning in agent_warnings(config):
         log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
-    random = Random()
     async with (
-        open_data_directory(config) as home,
+        open_data_directory(config, OBJECT) as home,
         open_network(config, config.trust()) as network,
-        open_membership(config, network, home, features=FEATURES, random=random) as membership,
+        open_membership(config, network, home, random=Random(), kind=OBJECT) as membership,
         background_tasks() as nursery,
     ):
         await membership.join(discover)
-        requests = Requests(membership)
-        nursery.start_soon(requests.serve, network, random)
-        raft = await membership.bootstrap(requests.enter)
-        async with (
-            quorum.open_replica(
-                config.name,
-                state,
-                storage=raft.storage,
-                links=raft.links,
-                config=config.raft,
-                **options,
-            ) as replica,
-            background_tasks() as tasks,
-        ):
-            autopilot = Autopilot(
-                replica.server,
-                membership.agents,
-                network.connections,
-                config=lambda: config.autopilot,
-                required=lambda: FEATURES,
-            )
-            tasks.start_soon(autopilot.run)
-            requests.enter(Running(replica.server, handlers_of(autopilot), autopilot))
+        offers = Offers()
+        offers.add(*membership.offered)
+        nursery.start_soon(network.serve, lambda call: offers.answer(call, _NoTokens()), offers)
+        async with membership.open_server(state, **options) as server, background_tasks() as tasks:
 
             async def follow() -> None:
-                raise AgentFailed(await membership.follow(replica.server, raft.links))
+                raise AgentFailed(await membership.follow(server))
 
-            if succeeds(membership.agents.identity.id, replica.server.statistics().cluster_id):
+            ours = server.replica.server.statistics().cluster_id
+            if succeeds(membership.agents.identity.id, ours):
                 await follow()  # the block must not begin with the data from before a recovery
             tasks.start_soon(follow)
-            yield replica
+            yield server.replica
 
 
 def _check(config: AgentConfig) -> None:
@@ -118,69 +91,12 @@ def _check(config: AgentConfig) -> None:
     if config.acl.enabled or config.bind_wan is not None:
         raise ConfigError(
             "a replicated object has neither access control nor other data centres: remove acl "
-            "and bind_wan, or build a registry with open_node"
+            "and bind_wan, or build a registry with open_catalog"
         )
 
 
-@frozen
-class Running:
-    """The Raft server and its autopilot; see `catalog.rpc.forward.LocalServer`."""
-
-    server: quorum.Server
-    handlers: Handlers
-    autopilot: Autopilot
-
-    def outage(self) -> str:
-        """Describe why there is no leader."""
-        return self.autopilot.outage()
-
-    async def wait_leader(self) -> str:
-        """Wait until a leader is known, and return its name."""
-        return await self.server.wait_leader()
-
-
-@define(eq=False)
-class Requests:
-    """Answers the requests of joining servers and of operators."""
-
-    _membership: Membership
-    _state: Running | str = "the servers have not found each other yet"
-
-    def enter(self, state: Running | str) -> None:
-        """Note that the server takes part in Raft, or the reason why it does not yet."""
-        self._state = state
-
-    async def serve(self, network: Network, random: Random) -> None:
-        """Answer requests until cancelled."""
-        config = self._membership.config
-        servers = self._membership.route(lambda: self._state, network.connections, random)
-        handlers = handlers_of(self._membership, self)
-        dispatcher = Dispatcher(config.datacenter, handlers, servers=servers, wan=NoDatacenters())
-        await network.serve(dispatcher.answer, [*handlers, *answered_by(Autopilot)])
-
-    @answers(Info)
-    async def _info(self, _request: Info) -> AgentInfo:
-        if isinstance(self._state, str):
-            return evolve(self._membership.describe(None), state=self._state)
-        return evolve(self._membership.describe(self._state.server), state="running")
-
-    @answers(Ready)
-    async def _ready(self, request: Ready) -> str:
-        if mismatch := request.mismatch(self._membership.config.name):
-            return mismatch
-        state = self._state
-        return state if isinstance(state, str) else state.autopilot.why_not_ready()
-
-    @answers(ChangeKeyring)
-    async def _change_keys(self, request: ChangeKeyring) -> KeysReport:
-        if request.wan:
-            await NoDatacenters().ask(request)
-        return await change_keys(self._membership.gossip, request, self._membership.config)
-
-
-class NoDatacenters:
-    """The route to other data centres, which a replicated object does not have."""
-
-    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:  # noqa: ARG002
-        """Raise `ValueError`."""
-        raise ValueError("a replicated object has no other data centres")
+class _NoTokens:
+    async def answer(
+        self, _call: AgentCall, _needs: object, run: Callable[[Caller], Awaitable[S]], /
+    ) -> S:
+        return await run(UNRESTRICTED)

@@ -1,8 +1,13 @@
-"""The WAN gossip pool: the servers of all data centres."""
+"""The WAN gossip pool: the servers of all data centres.
+
+Servers publish their `bind_wan` address in the gossip of their own data centre. So a single server
+that has joined another data centre brings all others of its data centre into the WAN pool. A server
+that has left its data centre is removed from the WAN pool, too.
+"""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from logging import INFO, WARNING
 from math import inf
@@ -11,23 +16,21 @@ from random import Random
 from typing import Final
 
 import trio
+from attrs import frozen
 
 import rumor
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.metadata import MEMBER_HEALTH
-from catalog.members import MemberHealth
+from catalog.cluster.metadata import MEMBER_HEALTH, KnownAgent
 from catalog.cluster.wan_names import split, wan_name
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import ProtocolError, Unavailable
 from catalog.log import log_event
+from catalog.members import MemberHealth
 from catalog.port.network import Network
-from catalog.rpc.request import answers
-from catalog.wan.bridge import Steps, bridge
-from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
+from quorumkit.addresses import Address, parse_address
 from quorumkit.outage import Outage
-from rumor.snapshot import read
 
 BRIDGE_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""
@@ -59,7 +62,8 @@ def _remembered(snapshot: Path | None) -> dict[str, WanMember]:
     """Return the members from before a restart by name, as failed ones."""
     found = {}
     with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
-        for name, address in read(snapshot.read_bytes()).members.items() if snapshot else ():
+        members = rumor.snapshot.read(snapshot.read_bytes()).members if snapshot else {}
+        for name, address in members.items():
             found[name] = WanMember(name, split(name)[1], address, MemberHealth.FAILED, None)
     return found
 
@@ -100,24 +104,20 @@ class Pool:
             self._viewed_at = now
         return self._view
 
-    @answers(Datacenters)
-    async def datacenters(self, _request: Datacenters) -> tuple[Datacenter, ...]:
-        """Return all data centres, the nearest first."""
-        return self.view().datacenters()
-
-    @answers(JoinWan)
-    async def join(self, request: JoinWan) -> int:
+    async def join(self, seeds: Sequence[rumor.Seed]) -> int:
         """Join the servers at some addresses; return the number of those that answered."""
-        return await self._join(request.addresses)
+        try:
+            return await self.gossip.join(seeds)
+        except (rumor.JoinFailed, rumor.AgentClosed) as error:
+            raise Unavailable(str(error)) from error
 
-    @answers(ForceLeaveWan)
-    async def force_leave(self, request: ForceLeaveWan) -> None:
+    async def force_leave(self, name: str) -> None:
         """Declare that a failed server has left; raise `ValueError` for any other."""
-        if request.name in self.view().seen and request.name in self._missing:
-            del self._missing[request.name]
+        if name in self.view().seen and name in self._missing:
+            del self._missing[name]
             return
         try:
-            await self.gossip.dismiss(request.name)
+            await self.gossip.dismiss(name)
         except rumor.AgentClosed as error:
             raise Unavailable(str(error)) from error
 
@@ -142,12 +142,6 @@ class Pool:
                 self.gossip.coordinate_of(name),
             )
 
-    async def _join(self, seeds: Sequence[rumor.Seed]) -> int:
-        try:
-            return await self.gossip.join(seeds)
-        except (rumor.JoinFailed, rumor.AgentClosed) as error:
-            raise Unavailable(str(error)) from error
-
     async def _bridge(self, agents: KnownAgents) -> None:
         done = Steps()
         while True:
@@ -160,9 +154,9 @@ class Pool:
             done = steps
             try:
                 if steps.meet:
-                    await self._join(steps.meet)
+                    await self.join(steps.meet)
                 for name in steps.dismiss:
-                    await self.force_leave(ForceLeaveWan(name))
+                    await self.force_leave(name)
             except (Unavailable, ValueError) as error:
                 text = "%(node)s: %(error)s"
                 log_event(INFO, "wan_waits", text, node=self.gossip.name, error=str(error))
@@ -177,7 +171,7 @@ class Pool:
             others = (one for one in self.view().seen.values() if one.datacenter != self._home)
             if not any(one.alive for one in others):
                 try:
-                    await self._join(seeds)
+                    await self.join(seeds)
                 except Unavailable as error:
                     if outage.failed(str(error), trio.current_time()):
                         text = "%(node)s: %(error)s"
@@ -188,3 +182,35 @@ class Pool:
                 text = "%(node)s has reached another data centre"
                 log_event(WARNING, "wan_joined", text, node=self.gossip.name)
             await trio.sleep(SEEK_SECONDS)
+
+
+@frozen
+class Steps:
+    """The changes that the WAN pool needs."""
+
+    meet: tuple[Address, ...] = ()
+    """Addresses of servers of this data centre that are missing there."""
+    dismiss: tuple[str, ...] = ()
+    """Names of servers that have left this data centre, and count as failed there."""
+
+
+def bridge(neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]) -> Steps:
+    """Compare the servers of this data centre with the members of the WAN pool, by WAN name."""
+    meet, dismiss = [], []
+    for known in neighbours:
+        if not known.server or not known.metadata.wan:
+            continue
+        name = wan_name(known.name, known.metadata.datacenter)
+        there = pool.get(name)
+        if known.alive and (there is None or not there.alive):
+            try:
+                meet.append(parse_address(known.metadata.wan))
+            except ValueError:
+                continue  # its address is invalid, so it stays out of the pool
+        elif (
+            known.health is MemberHealth.LEFT
+            and there is not None
+            and there.health is MemberHealth.FAILED
+        ):
+            dismiss.append(name)
+    return Steps(tuple(meet), tuple(dismiss))

@@ -11,10 +11,31 @@ from statistics import median
 
 from attrs import frozen
 
-import rumor.core.messages
+import rumor
 from catalog.members import Member, MemberHealth, Role
-from catalog.wan.requests import Datacenter, WanServer
 from quorumkit.addresses import Address, format_address
+
+
+@frozen
+class WanServer:
+    """A server in the WAN gossip pool."""
+
+    member: Member
+    """Its name is `server.datacenter`; its address is the one for other data centres."""
+    coordinate: rumor.Coordinate | None
+    """Its network coordinate in the pool; `None`: nothing was measured yet."""
+
+
+@frozen
+class Datacenter:
+    """A data centre, as a server sees it."""
+
+    name: str
+    distance: float | None
+    """The median round-trip time to its servers in seconds; 0: the server's own data centre;
+    `None`: nothing was measured yet."""
+    servers: tuple[WanServer, ...]
+    """Sorted by name, including those that failed or left, until gossip forgets them."""
 
 
 @frozen
@@ -28,7 +49,7 @@ class WanMember:
     health: MemberHealth
     distance: float | None
     """The round-trip time in seconds; `None`: nothing was measured yet."""
-    point: rumor.core.messages.Coordinate | None = None
+    point: rumor.Coordinate | None = None
     """Its network coordinate."""
 
     @property

@@ -83,6 +83,12 @@ def take_table(chunks: Iterator[bytes]) -> bytes:
     return bytes(data)
 
 
+def wrapped_offset(head: bytes) -> int:
+    """Return where the wrapped machine's snapshot begins, given the first bytes of the whole."""
+    has_table = head.startswith(MAGIC) and len(head) >= _HEAD.size
+    return _HEAD.size + int(_HEAD.unpack_from(head)[1]) if has_table else 0
+
+
 def unpack(snapshot: bytes) -> tuple[Image, bytes]:
     """Return the table and the bytes after it; raise ValueError if it is invalid."""
     if not snapshot.startswith(MAGIC):

@@ -12,6 +12,7 @@ import trio
 
 from quorum.core.messages import SnapshotMark
 from quorum.errors import StorageError
+from quorum.machine.session_snapshot import wrapped_offset
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.storage.backup_target import choose_target, is_of_registry, raise_if_saved_beside
 from quorum.storage.disk import Disk, RealDisk
@@ -19,6 +20,14 @@ from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, ch
 from quorumkit.durable_files import unfinished_path
 
 T = TypeVar("T")
+
+_OLD_STORE = b"catalog/4\n"
+"""Begins the state of a registry of release 0.5, which was no replicated object."""
+OLD_REGISTRY = (
+    "is a backup of a registry of release 0.5, which this release cannot read; nothing was "
+    "restored. Restore it with 0.5, start this release beside that with an empty directory, and "
+    "move the data with `catalog import`; see the changelog"
+)
 
 
 async def write_backup(
@@ -51,14 +60,14 @@ def open_backup(
     """Check a backup, and yield its mark and the chunks of its state. This blocks."""
     with closing((disk or RealDisk()).open(path)) as source:
         if is_of_registry(source):
-            raise StorageError(
-                f"{path} was saved by `Registry.backup` or `catalog snapshot save`: start the "
-                f"registry, and restore it with `Registry.restore` or `catalog snapshot restore`"
-            )
+            raise StorageError(f"{path} {OLD_REGISTRY}")
         check_snapshot_format(str(path), source)
         try:
             backup = check_snapshot(source)
         except ValueError as error:
             raise StorageError(f"{path} is not an intact backup: {error}") from None
         data = SnapshotFile(source, backup.start, backup.size)
+        state_at = wrapped_offset(data.read(0, CHUNK_BYTES))
+        if state_at < data.size and data.read(state_at, len(_OLD_STORE)) == _OLD_STORE:
+            raise StorageError(f"{path} {OLD_REGISTRY}")
         yield backup.mark, (data.read(at, CHUNK_BYTES) for at in range(0, data.size, CHUNK_BYTES))
