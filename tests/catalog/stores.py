@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import deepcopy
+from functools import cache
 from inspect import signature
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -18,6 +18,15 @@ from quorum.objects.topics import Topic, noting_reads
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+_signature_of = cache(signature)
+
+
+@cache
+def _machine_for(kind: type) -> quorum.Replicated[Any]:
+    """Return one machine for all snapshots of a class, because making one is slow."""
+    return quorum.Replicated(kind())
 
 
 class Store:
@@ -59,14 +68,16 @@ class Store:
 
     def copy(self) -> Store:
         """Return another replica, which is restored from a snapshot of this one."""
-        machine = quorum.Replicated(type(self.state)())
+        machine = _machine_for(type(self.state))
         machine.restore(self.snapshot())
         other = Store(machine.state)
         other.index, other.time = self.index, self.time
         return other
 
     def snapshot(self) -> bytes:
-        return quorum.Replicated(deepcopy(self.state)).snapshot()
+        machine = _machine_for(type(self.state))
+        machine.state = self.state
+        return machine.snapshot()
 
     def _parts(self) -> list[tuple[tuple[str, ...], Any]]:
         names = [one.name for one in attrs.fields(type(self.state))]
@@ -76,7 +87,7 @@ class Store:
         path, part = next(
             one for one in self._parts() if getattr(type(one[1]), method.__name__, None) is method
         )
-        bound = signature(method).bind(part, *args, **kwargs)
+        bound = _signature_of(method).bind(part, *args, **kwargs)
         bound.apply_defaults()
         arguments = dict(list(bound.arguments.items())[1:])
         caller = "" if self.token is None else quorum.caller_of(self.token)
