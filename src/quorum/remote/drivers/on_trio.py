@@ -18,7 +18,7 @@ from quorumkit.addresses import Address
 from quorumkit.dialler import DialError, on_trio
 from quorumkit.dialler.on_trio import OpenStream
 from quorumkit.nursery import shielded_tasks
-from quorumkit.streams import receive_next, send_now
+from quorumkit.streams import encrypt_for, raw_stream, receive_next, send_now
 from quorumkit.wakeup import Wakeup
 
 R = TypeVar("R")
@@ -117,7 +117,7 @@ class TrioDriver(ClientDriver):
 
     def _transmit(self, connection: ClientConnection, data: bytes) -> None:
         stream = self._streams[connection]
-        if rest := (data if connection.is_full else send_now(stream.stream, data)):
+        if rest := (encrypt_for if connection.is_full else send_now)(stream.stream, data):
             stream.unsent += rest
             if not connection.is_full:
                 connection.is_full = True
@@ -128,7 +128,7 @@ class TrioDriver(ClientDriver):
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the reader reports it
             while stream.unsent:
                 data, stream.unsent = stream.unsent, bytearray()
-                await stream.stream.send_all(data)
+                await raw_stream(stream.stream).send_all(data)
             stream.connection.is_full = False
         self._senders -= 1
         if not self._senders:
@@ -159,6 +159,8 @@ class TrioDriver(ClientDriver):
                     self._advance()
                     data = await _receive(stream.stream)
                     self._core.received(stream.connection, data, self._now())
+                    if not data and self._core.is_closed:  # nobody is left to hang up
+                        return
 
 
 async def _receive(stream: trio.abc.Stream) -> bytes:
