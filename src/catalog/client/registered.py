@@ -1,34 +1,30 @@
 """The program's end of a registration that lasts as long as a block; see `Catalog.registered`.
 
-The program is an *owner* of the service (`Register.owner`). It keeps a `Hold` request open, by
-whose end the agent learns that the program has ended. If that request fails, the agent may have
+The program is an *owner* of the service (`Claim.owner`). It keeps a call of `Registrar.hold` open,
+by whose end the agent learns that the program has ended. If that call fails, the agent may have
 restarted, so the program registers again.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from logging import WARNING
+from random import Random
 from time import time_ns
-from typing import TYPE_CHECKING
 from uuid import uuid4
 
 import trio
 
+from catalog.client.base import BaseCatalog
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
-from catalog.features.local.requests import Deregister, Hold, Register
-from catalog.registry.services.values import Service
 from catalog.log import log_event
+from catalog.node.local.registrar import Registrar
+from catalog.registry.services.values import Service
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
 from quorumkit.outage import Outage
-
-if TYPE_CHECKING:
-    from catalog.client.base import Registry
-
 
 DEREGISTER_SECONDS = 2.0
 """The timeout for deregistering at the end of `registered`. The agent then continues alone."""
@@ -48,69 +44,70 @@ class Listing(int):
 
 
 @asynccontextmanager
-async def open_registration(registry: Registry, service: Service) -> AsyncIterator[Listing]:
+async def open_registration(catalog: BaseCatalog, service: Service) -> AsyncIterator[Listing]:
     """Register a service until the block ends; yield the index at which the catalog has it."""
     owner = f"{time_ns():020}-{uuid4().hex[:8]}-{PROGRAM}.{os.getpid()}"
-    request = Register(service, keep=registry.is_remote, owner=owner)
     refused, listing = False, Listing()
 
-    def report(*, connected: bool) -> None:
-        listing.connected = connected
+    async def register() -> int:
+        return await catalog.call(Registrar.register, service, keep=catalog.is_remote, owner=owner)
+
+    async def hold() -> None:
+        with suppress(CatalogError, ValueError):
+            await catalog.call(Registrar.hold, service.id, owner)
+
+    async def register_again() -> None:
+        await _repeat_until_done(register, service.id, catalog.random)
+        listing.connected = True
+
+    async def stay_registered() -> None:
+        """Show the agent that this process lives; register again after each lost connection."""
+        await hold()
+        while True:
+            listing.connected = False
+            await trio.sleep(catalog.random.uniform(*HOLD_PAUSE_SECONDS))
+            async with background_task(catalog.nursery, register_again):
+                await hold()
 
     try:
-        async with background_task(registry.nursery, partial(_hold, registry, request, report)):
+        async with background_task(catalog.nursery, stay_registered):
             try:
-                listing = Listing(await registry.ask(request))
+                listing = Listing(await register())
             except ValueError:
                 refused = True  # after any other error the agent may have it, and would keep it
                 raise
             yield listing
     finally:
         if not refused:
-            await _deregister(registry, service.id, owner)
+            await _deregister(catalog, service.id, owner)
 
 
-async def _hold(registry: Registry, request: Register, report: Callable[..., None]) -> None:
-    """Show the agent that this process lives; register again after each lost connection."""
-    hold = Hold(request.service.id, request.owner)
-    with suppress(CatalogError, ValueError):
-        await registry.ask(hold)
-    again = partial(_register_again, registry, request, report)
-    while True:
-        report(connected=False)
-        await trio.sleep(registry.random.uniform(*HOLD_PAUSE_SECONDS))
-        async with background_task(registry.nursery, again):
-            with suppress(CatalogError, ValueError):
-                await registry.ask(hold)
-
-
-async def _register_again(
-    registry: Registry, request: Register, report: Callable[..., None]
+async def _repeat_until_done(
+    register: Callable[[], Awaitable[int]], service_id: str, random: Random
 ) -> None:
-    pause, outage = pauses(*REGISTER_PAUSE_SECONDS, registry.random), Outage()
+    pause, outage = pauses(*REGISTER_PAUSE_SECONDS, random), Outage()
     while True:
         try:
-            await registry.ask(request)
+            await register()
+            break
         except (CatalogError, ValueError) as error:
             if outage.failed(type(error).__name__, trio.current_time()):
                 text = "service %(service)r is not registered yet: %(error)s"
-                log_event(
-                    WARNING, "not_registered", text, service=request.service.id, error=str(error)
-                )
+                log_event(WARNING, "not_registered", text, service=service_id, error=str(error))
             await trio.sleep(next(pause))
-        else:
-            report(connected=True)
-            if outage.ended():
-                text = "service %(service)r is registered again"
-                log_event(WARNING, "registered_again", text, service=request.service.id)
-            return
+    if outage.ended():
+        text = "service %(service)r is registered again"
+        log_event(WARNING, "registered_again", text, service=service_id)
 
 
-async def _deregister(registry: Registry, service_id: str, owner: str) -> None:
+async def _deregister(catalog: BaseCatalog, service_id: str, owner: str) -> None:
     with (
         trio.move_on_after(DEREGISTER_SECONDS, shield=True),
         # Another client removed it, or the agent will remove it shortly. A token is denied only if
         # the service is not this owner's.
         suppress(NotRegistered, Unavailable, Indeterminate, PermissionDenied),
     ):
-        await registry.ask(Deregister(service_id, owner=owner))
+        try:
+            await catalog.call(Registrar.deregister, service_id, owner=owner)
+        except PermissionDenied:
+            await catalog.call(Registrar.withdraw, service_id, owner)

@@ -12,16 +12,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import trio
 
 from catalog.errors import CatalogError, NotRegistered
-from catalog.features.local import probes
-from catalog.node.local.anti_entropy import AntiEntropy
+from catalog.node.local import probes
 from catalog.node.local.probes import PROBES, Result
+from catalog.node.local.registrations import LocalState
+from catalog.registry.calls import Reply
 from catalog.registry.services.checks import AliasCheck, Probe, ScriptCheck, Status, worst
 from catalog.registry.services.values import NodeView
+from catalog.servers.options import ReadOptions
 
 ALIAS_SECONDS: Final = 60.0
 """The time that an alias check waits for a change before it asks again."""
@@ -33,11 +35,26 @@ TIMEOUT_STEPS: Final = 4
 ActiveCheck: TypeAlias = Probe | AliasCheck
 
 
+class Checked(Protocol):
+    """The owner of the checks; `catalog.node.local.registrar.Registrar` describes the methods."""
+
+    local: LocalState
+
+    async def wait_checks(self) -> list[str]:
+        """Return the IDs of the checks that have changed."""
+
+    def take_result(self, check_id: str, status: Status, output: str) -> None:
+        """Take the result of a check."""
+
+    async def look(self, node: str, check_id: str, options: ReadOptions) -> Reply[NodeView | None]:
+        """Read the node that an alias check stands for."""
+
+
 class CheckRunner:
     """Runs the checks that are registered with this agent."""
 
-    def __init__(self, anti_entropy: AntiEntropy, *, random: Random, scripts: bool = False) -> None:
-        self._anti_entropy = anti_entropy
+    def __init__(self, registrar: Checked, *, random: Random, scripts: bool = False) -> None:
+        self._registrar = registrar
         self._random = random
         self._scripts = scripts
         """True if script checks may run. Any client that registers one can then run any program."""
@@ -46,10 +63,10 @@ class CheckRunner:
     async def run(self) -> None:
         """Run the registered checks until cancelled."""
         running: dict[str, tuple[ActiveCheck, trio.CancelScope]] = {}
-        local = self._anti_entropy.local
+        local = self._registrar.local
         async with self._clients.closing(), trio.open_nursery() as nursery:
             while True:
-                for check_id in await self._anti_entropy.wait_checks():
+                for check_id in await self._registrar.wait_checks():
                     check = local.definition(check_id)
                     if check_id in running:
                         if running[check_id][0] == check:
@@ -67,7 +84,7 @@ class CheckRunner:
             due = trio.current_time() + self._random.random() * check.interval
             while True:
                 await trio.sleep_until(due)
-                self._anti_entropy.report(check_id, *await self.probe(check))
+                self._registrar.take_result(check_id, *await self.probe(check))
                 due = max(due + check.interval, trio.current_time())
 
     async def probe(self, check: Probe) -> Result:
@@ -90,14 +107,14 @@ class CheckRunner:
         after: int | None = None
         while True:
             try:
-                reply = await self._anti_entropy.look(
-                    check.node, check_id, after=after, wait=ALIAS_SECONDS
+                reply = await self._registrar.look(
+                    check.node, check_id, ReadOptions(after=after, wait=ALIAS_SECONDS)
                 )
             except CatalogError:
                 await trio.sleep(RETRY_SECONDS * self._random.uniform(0.5, 1.0))
                 continue
             after = reply.index
-            self._anti_entropy.report(check_id, *alias_result(check, reply.value, check_id))
+            self._registrar.take_result(check_id, *alias_result(check, reply.value, check_id))
 
 
 async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:

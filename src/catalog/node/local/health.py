@@ -13,9 +13,9 @@ from math import inf
 
 from attrs import define, field
 
+from catalog.limits import clip
 from catalog.registry.services.checks import Check, Probe, Status, TtlCheck
 from catalog.registry.services.values import CheckState
-from catalog.limits import clip
 from catalog.unchecked import evolve_unchecked
 
 REMINDER_SECONDS = 30.0

@@ -17,18 +17,17 @@ from typing import Final
 
 import trio
 
-from catalog.node.local.registrations import LocalState, Registration
-from catalog.features.local.requests import Hold, Register
-from catalog.node.local.tokens import TokenWriter
-from catalog.registry.services.values import Service
 from catalog.log import log_event
+from catalog.node.local.registrations import Claim, LocalState, Registration
+from catalog.node.local.writer import NodeWriter
+from catalog.registry.services.values import Service
 
 RETURN_SECONDS: Final = 10.0
 """The time after its start in which an agent waits for programs to register again."""
 RECONNECT_SECONDS: Final = 1.0
 """The time after its start in which the programs that are running find an agent again."""
 ORPHAN_SECONDS: Final = 0.1
-"""The time after which a service without owners is critical. The end of a `Hold` may just precede
+"""The time after which a service without owners is critical. The end of a `hold` may just precede
 a deregistration, or the end of this agent."""
 
 
@@ -38,19 +37,19 @@ class Owners:
     def __init__(
         self,
         local: LocalState,
-        tokens: TokenWriter,
+        writer: NodeWriter,
         *,
         inherited: Iterable[str],
         changed: Callable[[str], None],
         deadlines_changed: Callable[[], None],
     ) -> None:
-        self._local, self._tokens = local, tokens
+        self._local, self._writer = local, writer
         self._changed = changed
-        """Is told the ID of a service that has changed without a request."""
+        """Is told the ID of a service that has changed without a call."""
         self._deadlines_changed = deadlines_changed
         self._started = trio.current_time()
         self._holds: Counter[tuple[str, str]] = Counter()
-        """The number of open `Hold` requests by service ID and owner."""
+        """The number of open calls of `hold` by service ID and owner."""
         self._orphans: dict[str, float] = {}
         """The times at which services that have lost their last owner become critical, in order."""
         self._inherited = set(inherited)
@@ -68,9 +67,9 @@ class Owners:
             with trio.move_on_after(RECONNECT_SECONDS, shield=True):  # the caller may not wait
                 await self._reconnected.wait()
 
-    async def hold(self, request: Hold) -> None:
+    async def hold(self, service_id: str, owner: str) -> None:
         """Count an owner as running until this is cancelled."""
-        key = request.service_id, request.owner
+        key = service_id, owner
         self._holds[key] += 1  # the agent may notice a lost connection only after the next one
         try:
             await trio.sleep_forever()
@@ -90,22 +89,20 @@ class Owners:
             return False
         return owner == known.owner or not self.may_be_held(known)
 
-    def define(self, request: Register) -> None:
-        """Give a service the definition of this request."""
-        service, owner, now = request.service, request.owner, trio.current_time()
+    def define(self, claim: Claim) -> None:
+        """Give a service the definition of this claim."""
+        service, owner, now = claim.service, claim.owner, trio.current_time()
         before = self._local.registrations.get(service.id) or Registration()
         known = before.service
         if known is not None and before.accepted and before.owner in before.claims:
             before.replaced[before.owner] = known
-        self._local.register(
-            service, now=now, token=request.acl_token, keep=request.keep, owner=owner
-        )
+        self._local.register(service, now=now, token=claim.token, keep=claim.keep, owner=owner)
         before.accepted |= before.replaced.pop(owner, None) == self._local.as_registered(service)
-        # An owner repeats its request after each lost connection, which must not undo an override.
+        # An owner repeats its claim after each lost connection, which must not undo an override.
         if known is not None and (known.tags != service.tags or not owner):
             self._local.registrations[service.id].retagged = True
         if owner:
-            self._local.registrations[service.id].claims[owner] = request
+            self._local.registrations[service.id].claims[owner] = claim
 
     def end_claim(self, service_id: str, owner: str) -> None:
         """Forget an owner; if the service has its definition, it gets that of the next one."""
@@ -116,7 +113,7 @@ class Owners:
         known.replaced.pop(owner, None)
         if known.claims and known.owner == owner:
             if ended is not None:  # the token of the next one may have expired
-                self._tokens.note(service_id, ended)
+                self._writer.note(service_id, ended.token)
             with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
                 self.define(known.claims[max(known.claims)])
             self._changed(service_id)
@@ -135,22 +132,22 @@ class Owners:
             if not any(held == key for held, _ in self._holds):
                 self.vacate(key, "the process that registered it has ended")
 
-    def displace_others(self, request: Register, known: Service | None) -> set[str]:
+    def displace_others(self, claim: Claim, known: Service | None) -> set[str]:
         """Make the services critical whose address an owner has just taken; return their IDs.
 
         One process may serve several names at a port. A token displaces only what it registered.
         """
-        service = request.service
-        if not request.owner or (
+        service = claim.service
+        if not claim.owner or (
             known and (known.address, known.port) == (service.address, service.port)
         ):
             return set()
-        process = request.owner.rpartition("-")[2]
+        process = claim.owner.rpartition("-")[2]
         displaced = {
             key
             for key, other in self._local.sharing_address(service).items()
             if not other.vacated
-            and compare_digest(other.token.encode(), request.acl_token.encode())
+            and compare_digest(other.token.encode(), claim.token.encode())
             and all(owner.rpartition("-")[2] != process for owner in other.claims)
         }
         for key in displaced:

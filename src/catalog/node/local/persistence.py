@@ -14,6 +14,7 @@ until the next probe. Results older than `RESULT_SECONDS` are ignored, except th
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from hashlib import blake2b
 from logging import DEBUG, WARNING
 from math import inf
@@ -21,15 +22,16 @@ from pathlib import Path
 from time import time
 from typing import Final, TypeVar
 
+import cbor2
 from attrs import field, frozen
 
+import quorum
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import read_saved
 from catalog.errors import ProtocolError, StartError
+from catalog.log import log_event
 from catalog.registry.services.checks import Check, Status
 from catalog.registry.services.values import Service
-from catalog.log import log_event
-from catalog.rpc.codec import dumps, loads
 from quorumkit.durable_files import write_durably
 from quorumkit.versions import check_header
 
@@ -64,7 +66,7 @@ class SavedRegistrations:
     maintenance: Mapping[str, str] = field(factory=dict, hash=False)
     """Reasons by service ID; the node has the empty ID."""
     owners: Mapping[str, str] = field(factory=dict, hash=False)
-    """See `Register.owner`; by service ID."""
+    """See `Claim.owner`; by service ID."""
     others: tuple[str, ...] = ()
     """IDs of the services that the agent's own process registers again by itself."""
     tokens: Mapping[str, str] = field(factory=dict, repr=False, hash=False)
@@ -112,12 +114,11 @@ class RegistrationFiles:
 
         Raises:
             OSError: the file is unchanged.
-            ProtocolError: the registrations are too large for one file, which is unchanged.
 
         """
         if saved == self.saved:
             return
-        body = _sealed(dumps(saved, SavedRegistrations))
+        body = _sealed(_encoded(saved))
         self.path.parent.mkdir(parents=True, exist_ok=True)
         write_durably(self.path, body, mode=0o600)
         self.saved = saved
@@ -134,9 +135,9 @@ class RegistrationFiles:
                 return
             path.parent.mkdir(parents=True, exist_ok=True)
             temporary = path.with_suffix(".new")
-            temporary.write_bytes(_sealed(dumps(Results(time(), tuple(results.items())))))
+            temporary.write_bytes(_sealed(_encoded(Results(time(), tuple(results.items())))))
             temporary.replace(path)
-        except (OSError, ProtocolError) as error:
+        except OSError as error:
             text = "the results of checks cannot be saved: %(error)s"
             log_event(WARNING, "checks_not_saved", text, error=str(error))
 
@@ -193,4 +194,17 @@ def _unsealed(data: bytes, kind: type[T]) -> T:
     body = data[len(MAGIC) + DIGEST_BYTES :]
     if data != _sealed(body):
         raise ProtocolError("the checksum is wrong")
-    return loads(body, kind)
+    try:
+        value: T = _form_of(kind).typed(cbor2.loads(body))
+    except Exception as error:
+        raise ProtocolError(f"its content cannot be read: {error!r:.200}") from error
+    return value
+
+
+def _encoded(value: object) -> bytes:
+    return cbor2.dumps(_form_of(type(value)).plain(value))
+
+
+@cache
+def _form_of(kind: type) -> quorum.Form:
+    return quorum.Form(kind)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import trio
 
 from catalog.errors import ConfigError
+from catalog.limits import OUTPUT_CHARS_MAX
 from catalog.registry.services.checks import (
     GrpcCheck,
     HttpCheck,
@@ -30,7 +31,6 @@ from catalog.registry.services.checks import (
     UdpCheck,
 )
 from catalog.registry.services.credentials import public_url
-from catalog.limits import OUTPUT_CHARS_MAX
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
 from quorumkit.system import IS_WINDOWS, describe_errno, end_process_group

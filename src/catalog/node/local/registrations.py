@@ -18,17 +18,18 @@ from hmac import compare_digest
 from logging import ERROR
 from math import inf
 
-from attrs import Factory, define, evolve
+from attrs import Factory, define, evolve, field, frozen
 
-from catalog.members import Role
 from catalog.errors import NotRegistered
+from catalog.log import log_event
+from catalog.members import Role
+from catalog.needs import WRITE, Caller, Need
 from catalog.node.local.health import CheckRun
 from catalog.node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
-from catalog.features.local.requests import LocalCheck, Register
-from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.node.reconcile import SERVERS
+from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
+from catalog.registry.services.credentials import public_check
 from catalog.registry.services.values import GOSSIP, CheckState, Node, Service
-from catalog.log import log_event
 from catalog.unchecked import evolve_unchecked
 from quorumkit.deadlines import Deadlines
 
@@ -41,6 +42,43 @@ SERVICE_VACATED = "_service_vacated:"
 """The prefix of the check that makes a service critical which no longer has its address."""
 ABSENT_MAX = 1024
 """The absent services whose draining or maintenance is remembered; the oldest is forgotten."""
+
+
+@frozen
+class Claim:
+    """One call that registers a service."""
+
+    service: Service
+    keep: bool
+    """True if the agent registers the service again after a restart; this needs a `data_dir`."""
+    owner: str
+    """The process that registers the service, as a text that sorts by the time of its first
+    registration. The part after its last `-` is the same within a process. A service may have
+    several owners: it has the definition of the latest one, and stays until the last one
+    deregisters it. Empty: the call acts alone, and the service belongs to no owner then."""
+    token: str = field(repr=False)
+
+
+@frozen
+class LocalCheck:
+    """A check that is registered with the agent, with its state."""
+
+    state: CheckState
+    definition: Check | None
+    """`None`: a check that nothing runs, such as that for maintenance."""
+    service: Service | None
+    """`None`: a check of the node."""
+
+    def visible_to(self, caller: Caller) -> LocalCheck | None:
+        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        service = self.service
+        resource, name = ("node", caller.agent) if service is None else ("service", service.name)
+        if not caller.may_read(resource, name):
+            return None
+        if caller.may(Need(resource, WRITE, name)):
+            return self
+        definition = self.definition and public_check(self.definition)
+        return LocalCheck(self.state, definition, service and service.without_credentials())
 
 
 @define
@@ -59,9 +97,9 @@ class Registration:
     keep: bool = True
     """True if the registration is kept on disk."""
     owner: str = ""
-    """The owner whose definition the service has; see `Register.owner`."""
-    claims: dict[str, Register] = Factory(dict)
-    """The request of each owner that has not ended. They are not saved: owners repeat them."""
+    """The owner whose definition the service has; see `Claim.owner`."""
+    claims: dict[str, Claim] = Factory(dict)
+    """The claim of each owner that has not ended. They are not saved: owners repeat them."""
     replaced: dict[str, Service] = Factory(dict)
     """By owner, the `accepted` definitions that those of later owners have replaced."""
     token: str = ""
@@ -212,7 +250,7 @@ class LocalState:
             service: the service.
             now: the time in seconds.
             keep: true to include it in `saved`.
-            owner: see `Register.owner`.
+            owner: see `Claim.owner`.
             token: see `Registration.token`.
 
         Raises:
@@ -259,6 +297,18 @@ class LocalState:
             for key in [key for key in remembered if key not in self.registrations][:-ABSENT_MAX]:
                 del remembered[key]
         self._note_change(service_id)
+
+    def put_back(self, service_id: str, before: Registration, *, now: float) -> None:
+        """Undo a registration. `before` is a copy of the earlier one, and may have no service."""
+        if before.service is None:
+            self.deregister(service_id, may_return=True)
+            return
+        self.register(
+            before.service, now=now, token=before.token, keep=before.keep, owner=before.owner
+        )
+        known = self.registrations[service_id]
+        known.retagged, known.accepted = before.retagged, before.accepted
+        self.vacate(service_id, before.vacated.output if before.vacated else None)
 
     def drain(self, service_id: str, *, terminating: bool) -> None:
         """Start or stop draining a service; raise `NotRegistered` if there is none."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import trio
 
-from catalog.errors import CatalogError, ProtocolError
+from catalog.errors import CatalogError
 from catalog.node.local.persistence import SAVE_SECONDS, RegistrationFiles
 from catalog.node.local.registrations import LocalState
 
@@ -17,9 +17,13 @@ class Saver:
     def __init__(self, local: LocalState, files: RegistrationFiles | None) -> None:
         self.local = local
         self.files = files
-        self.version = self._saved = 0
+        self._version = self._saved = 0
         """The versions of the registrations in memory and on disk."""
         self._saving = trio.Lock()
+
+    def note_change(self) -> None:
+        """Note that the registrations differ from the saved ones."""
+        self._version += 1
 
     async def save(self) -> None:
         """Return when the registrations are on the agent's disk as they are now.
@@ -28,16 +32,16 @@ class Saver:
             CatalogError: they cannot be written; they are written with the next change.
 
         """
-        files, wanted = self.files, self.version
+        files, wanted = self.files, self._version
         if files is None:
             return
         async with self._saving:
             if self._saved >= wanted:
                 return
-            version, saved = self.version, self.local.saved()
+            version, saved = self._version, self.local.saved()
             try:
                 await trio.to_thread.run_sync(files.save, saved)
-            except (OSError, ProtocolError) as error:
+            except OSError as error:
                 raise CatalogError(
                     f"{files.path} cannot be written: {error}. The change is in effect until this "
                     f"agent stops, and lost after its next start: correct the cause, and repeat "
