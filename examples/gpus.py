@@ -10,7 +10,8 @@ from attrs import Factory, define, evolve, frozen
 
 import catalog
 import quorum
-from catalog import READ, WRITE, BaseRegistry, Holder, KeptTable, Need, Refused, needs
+from catalog import BaseRegistry, Holder, KeptTable, Refused
+from catalog.needs import READ, WRITE, Need, needs
 
 
 @frozen

@@ -53,15 +53,15 @@ print(*sorted(sys.modules))
 
 
 def test_it_is_short_and_uses_only_public_names():
-    """It has at most 100 lines, and imports from the top of `catalog` only."""
+    """It has at most 100 lines, and imports from the top of `catalog` and from `catalog.needs`."""
     text = EXAMPLE.read_text()
     imports = [one for one in ast.walk(ast.parse(text)) if isinstance(one, ast.ImportFrom)]
     ours = [one for one in imports if str(one.module).startswith("catalog")]
 
     assert len(text.splitlines()) <= 100
-    assert {"catalog"} == {one.module for one in ours}
-    used = {name.name for one in ours for name in one.names}
-    assert used | set(re.findall(r"catalog\.(\w+)", text)) <= set(catalog.__all__)
+    assert {"catalog", "catalog.needs"} == {one.module for one in ours}
+    used = {name.name for one in ours if one.module == "catalog" for name in one.names}
+    assert used | set(re.findall(r"catalog\.(\w+)", text)) <= {*catalog.__all__, "needs"}
 
 
 @pytest.mark.long

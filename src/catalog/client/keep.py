@@ -108,11 +108,13 @@ class KeptRow(Generic[Row]):
                 with self._guarded():
                     yield self
         finally:
-            may_release = self._may_release()
+            is_lost = self._holder.exclusive and bool(self.lost)
             self._lose(ENDED)
             self._block_ended.set()
-            if may_release:
-                await self._release()
+            # An exclusive block in another thread may still run, and nobody else must get the row
+            # before its time is over.
+            if not (isinstance(self, Leased) and self.is_used_elsewhere):
+                await self._end(nursery, patience=0 if is_lost else RELEASE_SECONDS)
 
     @property
     def _name(self) -> str:
@@ -120,9 +122,6 @@ class KeptRow(Generic[Row]):
 
     def _guarded(self) -> AbstractContextManager[None]:
         return nullcontext()
-
-    def _may_release(self) -> bool:
-        return True
 
     def _extend(self, sent: float) -> None:
         self._lease, self._reason = Leased(sent + SAFE_SHARE * self._ttl), ""
@@ -207,13 +206,26 @@ class KeptRow(Generic[Row]):
                 if hold is None:
                     return
 
+    async def _end(self, nursery: trio.Nursery, *, patience: float) -> None:
+        """Release the hold. If that takes long, the block does not wait for it."""
+        with trio.move_on_after(patience, shield=True):
+            await self._release()
+            return
+        with suppress(RuntimeError):  # the client is closing, so the row expires
+            nursery.start_soon(self._release)
+
     async def _release(self) -> None:
-        with trio.move_on_after(RELEASE_SECONDS, shield=True):
+        """Go on through an outage, after which the next block would wait for this one's hold."""
+        while True:
             try:
                 await self._servers().do(Holders.release, self._holder.id)
+            except (Unavailable, Indeterminate):
+                await trio.sleep(PAUSE_SECONDS[1])
+                continue
             except CatalogError as error:
                 text = "row %(key)r stays until it expires: %(error)s"
                 log_event(INFO, "row_not_released", text, key=self.key, error=str(error))
+            return
 
 
 class ExclusiveRow(Leased, KeptRow[Row]):
@@ -230,11 +242,6 @@ class ExclusiveRow(Leased, KeptRow[Row]):
         with self._scope:
             yield
         self.check()
-
-    def _may_release(self) -> bool:
-        # A block in another thread may still run, and nobody else must get the row before its time
-        # is over. A lost row is gone, or its servers are out of reach.
-        return not self.lost and not self.is_used_elsewhere
 
     def _extend(self, sent: float) -> None:
         if self.seconds_left():

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, TypeAlias
 
 import attrs
 from attrs import field, frozen
+from attrs.validators import instance_of
 
 from catalog.errors import Refusal, Refused
 from catalog.limits import check_index, check_name, check_optional_name
@@ -245,7 +246,7 @@ class RegisterNode(_CatalogWrite):
     """Add a node, or replace its description; see `Services.register_node`."""
 
     CALLS = "services.register_node"
-    node: Node
+    node: Node = field(validator=instance_of(Node))
     update: bool = field(default=True, kw_only=True)
     keep_identity: bool = field(default=False, kw_only=True)
 
@@ -267,7 +268,7 @@ class RegisterService(_CatalogWrite):
 
     CALLS = "services.register_service"
     node: str = field(validator=check_name)
-    service: Service
+    service: Service = field(validator=instance_of(Service))
     keep_checks: bool = field(default=False, kw_only=True)
 
     def __attrs_post_init__(self) -> None:

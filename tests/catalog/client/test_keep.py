@@ -22,7 +22,7 @@ LLAMA, QWEN = Worker("w1", "llama"), Worker("w1", "qwen")
 class Admin(Gpus):
     @quorum.command
     def offer(self, worker: Worker, holder: Holder) -> None:
-        super().offer(worker, holder)
+        Gpus.offer(self, worker, holder)
         if worker.model == "toaster":
             raise Refused("a toaster is no GPU")
 
@@ -58,6 +58,14 @@ async def test_a_row_lives_as_long_as_its_block_and_its_holder_can_change_it(
     assert await listed(cluster) == ()
     with pytest.raises(RowLost):
         await kept.put(LLAMA)
+
+
+async def test_a_program_without_an_agent_keeps_a_row(autojump_clock, cluster):
+    """It renews the row through its connection."""
+    async with cluster.connect("c1") as client, client.keep(Gpus.offer, LLAMA, exclusive=True):
+        await trio.sleep(1.5 * TTL)
+        assert await listed(cluster) == (LLAMA,)
+    assert await listed(cluster) == ()
 
 
 async def test_the_rules_of_the_feature_apply(autojump_clock, cluster):
@@ -218,6 +226,22 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
             await trio.sleep(TTL / 2)
     await cluster.nodes["s1"].do(Holders.release, "predecessor")
     assert await listed(cluster) == (QWEN,)
+
+
+async def test_the_next_block_does_not_wait_for_a_row_that_an_outage_has_cost(
+    autojump_clock, cluster
+):
+    """No time passes for the servers meanwhile, so the row of the lost block is still there."""
+    node = cluster.nodes["c1"]
+    with pytest.raises(RowLost):  # noqa: PT012
+        async with node.keep(Gpus.offer, LLAMA, exclusive=True):
+            await cluster.crash("s1")
+            await trio.sleep_forever()
+    await cluster.start("s1")
+    await listed(cluster)
+    with trio.fail_after(TTL / 2):
+        async with node.keep(Gpus.offer, QWEN, exclusive=True):
+            assert await listed(cluster) == (QWEN,)
 
 
 async def test_a_holder_that_is_paused_before_its_first_renewal_learns_why(autojump_clock, cluster):
