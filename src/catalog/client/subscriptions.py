@@ -158,7 +158,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
             # After an outage, an answer is wanted even if nothing has changed.
             await self._read(WAIT_SECONDS if self.connected else INTERVAL_SECONDS_MIN)
         except (CatalogError, ValueError) as error:
-            fields = {"subscription": str(self), "error": reason_of(error)}
+            fields: dict[str, Any] = {"subscription": str(self), "error": reason_of(error)}
             if self.connected:
                 text = "%(subscription)s: contact lost: %(error)s"
                 log_event(INFO, "subscription_waits", text, **fields)
@@ -250,8 +250,8 @@ class Subscription(BaseSubscription[Instance, View, Change]):
         return view
 
     async def _fetch(self, options: ReadOptions) -> Reply[tuple[Instance, ...]]:
-        reply = await self._lookup(self.name, options, healthy=False)
-        return evolve_unchecked(reply, value=self._instances_of(reply))  # type: ignore[return-value]
+        reply: Reply[Any] = await self._lookup(self.name, options, healthy=False)
+        return evolve_unchecked(reply, value=self._instances_of(reply))
 
     async def _read(self, wait: float) -> None:
         try:

@@ -100,8 +100,9 @@ class Reconciler:
         errors: list[CatalogError] = []
 
         async def write(operation: Operation) -> None:
+            command, *arguments = operation
             try:
-                await self._servers.do(*operation)
+                await self._servers.do(command, *arguments)
             except Refused as error:
                 text = "reconciliation: %(error)s"
                 log_event(INFO, "reconcile_refused", text, error=error.detail)
