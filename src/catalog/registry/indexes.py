@@ -15,6 +15,7 @@ from zlib import crc32
 
 from attrs import Factory, define
 
+import quorum
 from catalog.needs import needs
 from catalog.registry.calls import now, registry
 from quorum.batteries import Table
@@ -33,11 +34,18 @@ class Indexes:
 
     changed: Table[str, int] = Factory(Table)
     ended: Table[int, int] = Factory(Table)
+    floors: Table[str, int] = Factory(Table)
+    """Has the index of the last recovery, below which no reply is."""
 
     @needs()
     def latest(self) -> int:
         """Return the index of the last change of any topic."""
         return self.changed.get(ANYTHING) or 0
+
+    def _after_recovery(self, at: quorum.Moment) -> None:
+        """A reader may have seen changes that are lost, so none of its indexes may look current."""
+        self.floors.put("recovery", at.index)
+        self.changed.put(ANYTHING, at.index)
 
 
 def note_change(*topics: str) -> None:
@@ -59,7 +67,8 @@ def note_end(topic: str) -> None:
 def index_of(topic: str) -> int:
     """Return the index of a topic's last change. It never decreases, also if the topic ends."""
     indexes: Indexes = registry().indexes
-    return indexes.changed.get(topic) or indexes.ended.get(_grave_of(topic)) or 1
+    index = indexes.changed.get(topic) or indexes.ended.get(_grave_of(topic)) or 1
+    return max(index, indexes.floors.get("recovery") or 1)
 
 
 def _grave_of(topic: str) -> int:

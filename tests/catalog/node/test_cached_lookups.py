@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from catalog import Service, TtlCheck, Unavailable
+from catalog import Service, Status, TtlCheck, Unavailable
 from catalog.node.lookups import Lookups
 from catalog.registry.services.part import Services
 from catalog.servers import copies
@@ -150,3 +150,21 @@ async def test_equal_blocking_lookups_share_one_reply(agent, replication, autoju
 
     assert ["new", "web"] == [one.service.id for one in replies[0].value.instances]
     assert 1 == len(set(map(id, replies)))
+
+
+async def test_another_process_gets_the_same_results(cluster, agent, autojump_clock):
+    """All reads pass through the agent's port, with their options and filters."""
+    await agent.register(Service("web", "ill", checks=[TtlCheck(600)]))
+    async with cluster.connect("c1") as remote:
+        for read, filters in (
+            ((Lookups.lookup, "WEB", ReadOptions(after=1)), {"near": "c1", "tag": "a"}),
+            ((Lookups.services,), {"node_meta": {}}),
+            ((Lookups.nodes,), {"instances": False}),
+            ((Lookups.node, "c1"), {"replication": "raft"}),
+            ((Lookups.checks, Status.CRITICAL), {}),
+        ):
+            reply = await remote.call(*read, **filters)
+            assert reply.value
+            assert reply == await agent.call(*read, **filters)
+        assert () == (await remote.call(Lookups.nodes, node_meta={"a": "b"})).value
+        assert () == await remote.call(Lookups.gossip_services)
