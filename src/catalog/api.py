@@ -5,52 +5,58 @@
 
 From code that does not use trio: `catalog.aio`, `catalog.blocking`.
 
-Each method sends one request; `ask` brings it to an agent that can answer
-it.
+Each method is a short form of a call of the replicated class, or of a method that the agent offers.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
 
-from catalog.config.tls import Trust
-from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
-from catalog.client.locks import ClientContext, Held, LiveSession, open_session
-from catalog.features.kv.queries import Get, Items, Keys
-from catalog.features.kv.subscription import KeySubscription
-from catalog.features.kv.table import KEY_TABLE
-from catalog.registry.keys.values import FencingToken, KeyValue
-from catalog.client.registered import Listing, open_registration
-from catalog.features.local.requests import (
-    Deregister,
-    DeregisterLocalCheck,
-    Drain,
-    Heartbeat,
-    Maintain,
-    Register,
-    RegisterLocalCheck,
+from attrs import asdict
+
+from catalog.cluster.membership import Membership
+from catalog.config.addresses import parse_address
+from catalog.config.tls import SecretTrust, Trust
+from catalog.errors import ConfigError
+from catalog.members import Member
+from catalog.port.connections import Connections
+from catalog.port.handshake import Handshake
+from catalog.registry.base import BaseRegistry
+from catalog.registry.standard import Registry
+from quorumkit.addresses import address_list
+from quorumkit.nursery import shielded_tasks
+from quorumkit.secret import read_secret
+from quorumkit.system import require_trio
+from catalog.client.key_subscription import KeySubscription
+from catalog.client.locks import Held, LiveSession
+from catalog.cluster.status import AgentStatus
+from catalog.errors import PermissionDenied, TokenNotFound
+from catalog.registry.keys.part import Keys
+from catalog.registry.keys.values import (
+    FencingToken,
+    KeyValue,
+    check_deletion,
+    check_key,
+    check_write,
 )
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.steps import Step
+from catalog.client.registered import Listing, open_registration
+from catalog.node.local.registrar import Registrar
 from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status
-from catalog.features.services.mixed import GossipNames, MixedSubscription
-from catalog.features.services.queries import Lookup, Nodes, Services, answer_of
-from catalog.client.subscriptions import Subscription
+from catalog.client.subscriptions import Subscribing, Subscription, answer_of
+from catalog.node.lookups import Lookups
+from catalog.servers.options import WAIT_SECONDS_MAX, Consistency, ReadOptions
 from catalog.registry.services.values import Answer, NodeView, Service
-from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
 from catalog.registry.sessions.values import Behaviour, SessionRecord
-from catalog.client.base import Registry, Scoped
-from catalog.client.remote import HOLD_SECONDS, connect_node
-from catalog.rpc.request import Consistency
-from catalog.store.command import Applied, Command, Refused
-from catalog.store.content import BaseTable
-from catalog.store.query import WAIT_SECONDS_MAX
-from catalog.store.topics import PREFIX
-from catalog.registry.transactions import Transaction
-from catalog.store.write import Write
-from catalog.watch.subscriptions import Subscribing, TableSubscription
+from catalog.client.base import BaseCatalog
+from catalog.client.remote import HOLD_SECONDS, RemoteAgent
+from catalog.registry.transactions import Aborted, Outcome, Transactions, check_steps
 from quorumkit.caching import cached_property
 
 T = TypeVar("T")
@@ -68,7 +74,7 @@ class SessionSettings(TypedDict, total=False):
     service_checks: Sequence[str]
 
 
-class Catalog(Registry):
+class Catalog(BaseCatalog):
     """A service registry and key-value store.
 
     Methods raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
@@ -80,20 +86,14 @@ class Catalog(Registry):
     block and raises `SessionLost`; see `catalog.client.locks`.
     """
 
-    def at(self, datacenter: str) -> Catalog:
-        """Return the catalog of another data centre, with the same methods.
+    async def members(self) -> tuple[Member, ...]:
+        """Return all members that the agent knows by gossip, including itself, sorted by name."""
+        return await self.call(Membership.members)
 
-        Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
-        raise `NoPath` if no server there is known or can be reached.
-        """
-        return ScopedCatalog(self, datacenter=datacenter)
-
-    def with_token(self, secret: str) -> Catalog:
-        """Return the same catalog for the holder of an access token.
-
-        See docs/registries/access-control.md.
-        """
-        return ScopedCatalog(self, acl_token=secret)
+    async def info(self) -> dict[str, Any]:
+        """Return a summary of the agent: the fields of `AgentInfo`, as JSON values."""
+        info = await self.call(AgentStatus.info)
+        return {**asdict(info, recurse=False), "agent": info.agent.value, "peers": dict(info.peers)}
 
     # Services.
 
@@ -110,7 +110,8 @@ class Catalog(Registry):
                 `data_dir`. By default true if the agent runs in another process.
 
         """
-        return await self.ask(Register(service, keep=self.is_remote if keep is None else keep))
+        keep = self.is_remote if keep is None else keep
+        return await self.call(Registrar.register, service, keep=keep)
 
     async def deregister(self, service_id: str) -> int:
         """Remove a service; if the catalog cannot be written now, that happens later.
@@ -119,7 +120,7 @@ class Catalog(Registry):
             NotRegistered: the agent has no such service.
 
         """
-        return await self.ask(Deregister(service_id))
+        return await self.call(Registrar.deregister, service_id)
 
     async def drain(self, service_id: str, *, terminating: bool = True) -> int:
         """Start or stop draining a service: it serves its present clients and gets no new ones.
@@ -130,7 +131,7 @@ class Catalog(Registry):
             NotRegistered: the agent has no such service.
 
         """
-        return await self.ask(Drain(service_id, terminating))
+        return await self.call(Registrar.drain, service_id, terminating=terminating)
 
     async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
         """Start or end the maintenance of a service, or of the whole node if the ID is empty.
@@ -141,7 +142,7 @@ class Catalog(Registry):
             NotRegistered: the agent has no such service.
 
         """
-        return await self.ask(Maintain(service_id, enable, reason))
+        return await self.call(Registrar.maintain, service_id, enable=enable, reason=reason)
 
     async def register_check(self, check: Check, service_id: str = "") -> int:
         """Register a check of a service of the agent, or of its node if the ID is empty.
@@ -150,7 +151,7 @@ class Catalog(Registry):
             NotRegistered: the agent has no such service.
 
         """
-        return await self.ask(RegisterLocalCheck(check, service_id))
+        return await self.call(Registrar.register_check, check, service_id)
 
     async def deregister_check(self, check_id: str) -> int:
         """Remove a check.
@@ -159,7 +160,7 @@ class Catalog(Registry):
             NotRegistered: the agent has no such check.
 
         """
-        return await self.ask(DeregisterLocalCheck(check_id))
+        return await self.call(Registrar.deregister_check, check_id)
 
     async def heartbeat(
         self, service_id: str, status: Status = Status.PASSING, output: str = ""
@@ -170,7 +171,7 @@ class Catalog(Registry):
             NotRegistered: the agent has no such service, or it has no TTL check.
 
         """
-        await self.ask(Heartbeat(service_id, status, output))
+        await self.call(Registrar.heartbeat, service_id, status, output)
 
     def registered(self, service: Service) -> AbstractAsyncContextManager[Listing]:
         """Register a service during the block.
@@ -214,9 +215,8 @@ class Catalog(Registry):
             Unavailable: it is not known whether there are any.
 
         """
-        reply = await self.ask(
-            Lookup(name, healthy, tag, near=near, consistency=consistency, max_age=max_age)
-        )
+        options = ReadOptions(consistency, max_age=max_age)
+        reply = await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag, near=near)
         return answer_of(reply)
 
     async def wait_change(
@@ -233,23 +233,20 @@ class Catalog(Registry):
         After `timeout` seconds without a change, return them as they are. A change may concern
         instances that `healthy` or `tag` leave out.
         """
-        wait = min(timeout, WAIT_SECONDS_MAX)
-        reply = await self.ask(
-            Lookup(name, healthy, tag, consistency=Consistency.STALE, after=after, wait=wait)
-        )
-        return answer_of(reply)
+        options = ReadOptions(Consistency.STALE, after=after, wait=min(timeout, WAIT_SECONDS_MAX))
+        return answer_of(await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag))
 
     async def services(
         self, *, consistency: Consistency = Consistency.DEFAULT
     ) -> dict[str, tuple[str, ...]]:
         """Return the names of all services, each with the tags of its instances."""
-        return (await self.ask(Services(consistency=consistency))).value
+        return (await self.call(Lookups.services, ReadOptions(consistency))).value
 
     async def nodes(
         self, *, consistency: Consistency = Consistency.DEFAULT
     ) -> tuple[NodeView, ...]:
         """Return all nodes with their health and their instances, sorted by name."""
-        return (await self.ask(Nodes(consistency=consistency))).value
+        return (await self.call(Lookups.nodes, ReadOptions(consistency))).value
 
     # Keys.
 
@@ -257,13 +254,14 @@ class Catalog(Registry):
         self, key: str, *, consistency: Consistency = Consistency.DEFAULT
     ) -> KeyValue | None:
         """Return a key with its value, or `None` if there is no such key."""
-        return (await self.ask(Get(key, consistency=consistency))).value
+        check_key(key)
+        return (await self.query(ReadOptions(consistency), Keys.get, key)).value
 
     async def keys(
         self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
     ) -> tuple[str, ...]:
         """Return the keys that start with `prefix`, sorted."""
-        return (await self.ask(Keys(prefix, consistency=consistency))).value
+        return (await self.query(ReadOptions(consistency), Keys.names, prefix)).value
 
     async def put(self, key: str, value: bytes, *, flags: int = 0, cas: int | None = None) -> int:
         """Write a key; return the index of the entry.
@@ -278,7 +276,8 @@ class Catalog(Registry):
             Refused: the comparison failed; the key is unchanged.
 
         """
-        return (await self._apply(PutKey(key, value, flags=flags, cas=cas))).index
+        check_write(key, value, flags, cas)
+        return await self.do(Keys.put, key, value, flags, cas)
 
     async def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> int:
         """Delete a key, or with `recurse` all keys that start with it; return the entry's index.
@@ -287,25 +286,40 @@ class Catalog(Registry):
             Refused: the comparison with `cas` failed; nothing was deleted.
 
         """
-        return (await self._apply(DeleteKey(key, cas=cas, recurse=recurse))).index
+        check_deletion(key, cas, recurse=recurse)
+        return await self.do(Keys.delete, key, cas, recurse=recurse)
 
     async def items(
         self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
     ) -> tuple[KeyValue, ...]:
         """Return the keys that start with `prefix`, with their values, sorted by key."""
-        return (await self.ask(Items(prefix, consistency=consistency))).value
+        return (await self.query(ReadOptions(consistency), Keys.items, prefix)).value
 
-    async def transact(self, steps: Iterable[Command[Any]]) -> Applied:
+    async def transact(self, steps: Iterable[Step]) -> Outcome:
         """Carry out all of these steps, in order, or none of them.
 
         The result has a part for each step, with the values that it read or wrote. A transaction
         that only reads needs no log entry.
 
         Raises:
-            Refused: a step failed, and nothing changed. `applied.parts` has the result of each.
+            Aborted: a step failed or was denied, and nothing changed. It is a `Refused`, whose
+                `outcome.parts` has the result of each step.
 
         """
-        return await self._apply(Transaction(tuple(steps)))
+        check_steps(steps := tuple(steps))
+        try:
+            if all(step.reads_only for step in steps):
+                outcome = await self.read(Transactions.read, steps)
+            else:
+                outcome = await self.do(Transactions.apply, steps)
+        except TokenNotFound:
+            raise
+        except PermissionDenied:
+            if (outcome := await self.read(Transactions.denials, steps)).ok:
+                raise
+        if not outcome.ok:
+            raise Aborted(outcome)
+        return outcome
 
     # Sessions and locks.
 
@@ -343,22 +357,22 @@ class Catalog(Registry):
             lock_delay=lock_delay,
             node_checks=tuple(checks),
         )
-        await self._apply(CreateSession(session))
+        await self.do(Sessions.create, session)
         return session.id
 
     async def renew_session(self, session: str) -> bool:
         """Renew a session for another TTL; return false if it has ended, and with it its locks."""
-        return await self.ask(RenewSession(session)) is not None
+        return await self.do(Sessions.renew, session) is not None
 
     async def destroy_session(self, session: str) -> int:
         """End a session and release its keys; an unknown session is not an error."""
-        return (await self._apply(DestroySession(session))).index
+        return await self.do(Sessions.destroy, session)
 
     async def sessions(
         self, node: str = "", *, consistency: Consistency = Consistency.DEFAULT
     ) -> tuple[SessionRecord, ...]:
         """Return all sessions, or those of a node, sorted by ID."""
-        return (await self.ask(Sessions(node, consistency=consistency))).value
+        return (await self.query(ReadOptions(consistency), Sessions.all, node)).value
 
     async def acquire(
         self, key: str, session: str, value: bytes = b"", *, flags: int = 0
@@ -373,10 +387,8 @@ class Catalog(Registry):
                 (`LOCK_DELAYED`), or this session has ended (`UNKNOWN_SESSION`).
 
         """
-        applied = await self._apply(Acquire(key, value, session, flags=flags))
-        (entry,) = applied.values
-        assert isinstance(entry, KeyValue), "acquiring makes a key"
-        return entry.token
+        check_write(key, value, flags)
+        return (await self.do(Keys.acquire, key, value, session, flags)).token
 
     async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> int:
         """Write a key that the session holds, and release it; return the entry's index.
@@ -385,9 +397,11 @@ class Catalog(Registry):
             Refused: the session does not hold the key.
 
         """
-        return (await self._apply(Release(key, value, session, flags=flags))).index
+        check_write(key, value, flags)
+        return await self.do(Keys.release, key, value, session, flags)
 
-    def session(
+    @asynccontextmanager
+    async def session(
         self,
         name: str = "",
         *,
@@ -395,7 +409,7 @@ class Catalog(Registry):
         lock_delay: float = SESSION_SECONDS,
         behaviour: Behaviour = Behaviour.RELEASE,
         service_checks: Sequence[str] = (),
-    ) -> AbstractAsyncContextManager[LiveSession]:
+    ) -> AsyncIterator[LiveSession]:
         """Keep a session alive during the block.
 
         Args:
@@ -413,10 +427,12 @@ class Catalog(Registry):
             Refused: one of the checks is unknown or critical.
 
         """
+        node = (await self.call(AgentStatus.info)).name
         wanted = SessionRecord(
-            str(uuid4()), "?", name, behaviour, ttl, lock_delay, service_checks=service_checks
+            str(uuid4()), node, name, behaviour, ttl, lock_delay, service_checks=service_checks
         )
-        return open_session(ClientContext(self.ask, self.nursery, self.random), wanted)
+        async with LiveSession(self, wanted).block() as live:
+            yield live
 
     @asynccontextmanager
     async def lock(
@@ -483,39 +499,24 @@ class Catalog(Registry):
         self, name: str, *, consistency: Consistency = Consistency.DEFAULT
     ) -> bytes | None:
         """Return the value of an election's leader, or `None` if there is none."""
-        found = (await self.ask(Get(name, consistency=consistency))).value
+        found = await self.get(name, consistency=consistency)
         return found.value if found is not None and found.session else None
 
     # Subscriptions.
 
-    @cached_property
-    def _gossip_names(self) -> GossipNames:
-        return GossipNames(self.ask, self.nursery)
-
-    @overload
-    def subscribe(self, name: str) -> Subscribing[Subscription]: ...
-    @overload
-    def subscribe(
-        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
-    ) -> Subscribing[TableSubscription[T]]: ...
-    def subscribe(
-        self, name: str | BaseTable[Any, Any], index: str = "", value: str = ""
-    ) -> Subscribing[Any]:
+    def subscribe(self, name: str) -> Subscribing[Subscription]:
         """Follow a service: first all its instances, then each change.
 
         async with catalog.subscribe("web") as web:
             async for news in web:  # a View, then Changes
                 print(web.view.select(healthy=True))
 
-        After a lost connection the subscription continues with another server, without a gap. Until
-        then `web.view` still answers, and `web.age` says how old it is. No block is needed for the
-        changes alone: `async for news in catalog.subscribe("web")`.
-
-        With a table in place of the name, see `Registry.subscribe`.
+        After a lost connection the subscription continues with another server. Until then
+        `web.view` still answers, and `web.age` says how old it is. Of several quick changes of one
+        instance only their total effect may be reported. No block is needed for the changes alone:
+        `async for news in catalog.subscribe("web")`.
         """
-        if isinstance(name, BaseTable):
-            return super().subscribe(name, index, value)
-        one = MixedSubscription(name, self._transport, self._gossip_names, random=self.random)
+        one = Subscription(name, partial(self.call, Lookups.lookup), self.random)
         return Subscribing(one, self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
@@ -528,27 +529,17 @@ class Catalog(Registry):
         After a lost connection it continues without a gap. Of several changes of a key since the
         last answer only the last one is reported.
         """
-        one = KeySubscription(KEY_TABLE, PREFIX, prefix, self._transport, random=self.random)
-        return Subscribing(one, self.nursery)
-
-    async def _apply(self, command: Command[Any]) -> Applied:
-        applied: Applied = await self.ask(Write(command))
-        if not applied.ok:
-            raise Refused(applied)
-        return applied
+        return Subscribing(KeySubscription(prefix, self), self.nursery)
 
 
-class ScopedCatalog(Scoped, Catalog):
-    """The methods of `Catalog` for a registry that has the standard features."""
-
-
-class Client(ScopedCatalog):
+class Client(Catalog):
     """A connection to an agent in another process; made by `connect`."""
 
 
 @asynccontextmanager
 async def connect(
     address: str | Iterable[str],
+    registry_type: type[BaseRegistry] = Registry,
     *,
     cluster: str | None = None,
     hold: float = HOLD_SECONDS,
@@ -558,19 +549,36 @@ async def connect(
     token: str = "",
     wait: bool = False,
 ) -> AsyncIterator[Client]:
-    """Talk to an agent at `address` (`host:port`, or several) for as long as the block lasts.
+    """Talk to the agent at `address` for as long as the block lasts, without joining its cluster.
 
-    This is `connect_node`, which describes the arguments and the errors, with the methods of
-    `Catalog`.
+    Args:
+        address: `host:port` of any agent, or several as a list or with commas. Clients spread
+            over them. Registrations go to the first one that answers, until it is away for `hold`.
+        registry_type: the class that the servers replicate, or one with the parts that you call.
+        cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
+            the client stays with the cluster that it reaches first.
+        hold: for how many seconds a call is tried while no agent can be reached.
+        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
+            `QUORUM_SECRET_FILE`.
+        trust: the certificates for TLS, if the agents use such files instead.
+        token: the secret of an access token, if the agents use them; see
+            docs/registries/access-control.md.
+        wait: try the first connection for `hold` seconds, too: the agent may still be starting.
+            Without this, the first connection fails at once.
+
+    Raises:
+        ConfigError: `address` is not `host:port`.
+        NoServers: no agent of `cluster` answers at this address.
+
     """
-    async with connect_node(
-        address,
-        cluster=cluster,
-        hold=hold,
-        secret=secret,
-        secret_file=secret_file,
-        trust=trust,
-        token=token,
-        wait=wait,
-    ) as registry:
-        yield Client(registry)
+    require_trio("catalog")
+    addresses = [parse_address(one) for one in address_list(address)]
+    if not addresses:
+        raise ConfigError("there is no address to connect to: give host:port of an agent")
+    secret = read_secret(secret, secret_file, has_certificates=trust is not None, error=ConfigError)
+    handshake = Handshake(cluster or "", "", trust=trust if secret is None else SecretTrust(secret))
+    async with shielded_tasks() as nursery:  # so that a cancelled block can still clean up
+        connections = Connections(nursery, handshake)
+        agent = RemoteAgent(connections, addresses, nursery, registry_type, hold=hold, token=token)
+        await agent.start(wait=wait)
+        yield Client(agent)
